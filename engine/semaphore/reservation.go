@@ -22,7 +22,8 @@ import (
 //  3. Of the reservations of one resource, only the oldest is in force, and only against younger requests. A priority
 //     counts as age. So the oldest request waits for no reservation, and there is no deadlock (priorReserver).
 //  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
-//     in common is in force against older requests too, unless those are promoted (priorReserver).
+//     in common is in force against older requests too, unless those are promoted (priorReserver). Meanwhile only a
+//     request with an earlier turn may reserve the same resource (reservedInEarlierTurn).
 //  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (candidateReservations).
 //     But after a long wait for permits, it keeps them through a short refill (permitWait).
 //  6. A request reserves no permits while an older reservation would keep it out even if all holders released.
@@ -374,7 +375,24 @@ func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 			reservations = append(reservations, permitsOf(wanted))
 		}
 	}
-	return reservations
+	return slices.DeleteFunc(reservations, func(res reservation) bool { return sem.reservedInEarlierTurn(res, r) })
+}
+
+// reservedInEarlierTurn reports whether res is common to all shares, and is reserved for a request whose saved turn
+// comes before that of r (rule 4). If r reserved it too, two callers that sleep between their calls would each find it
+// reserved for the other, forever.
+func (sem *semaphore) reservedInEarlierTurn(res reservation, r *request) bool {
+	if sem.shares == nil || res.kind == resourceShareBudget {
+		return false
+	}
+	other := sem.priorReserver(res.resource, r)
+	if other == nil {
+		return false
+	}
+	if other.waiter.turn == r.waiter.turn { // Both requests belong to the same share.
+		return other.waiter.before(r.waiter.entry)
+	}
+	return other.waiter.turn.before(r.waiter.turn)
 }
 
 // reserveForPromoted updates the reservations of the requests for sem that an operator has promoted, and whose places

@@ -46,6 +46,8 @@ type turn struct {
 	sequence int64
 }
 
+func (t turn) before(u turn) bool { return t.at < u.at || (t.at == u.at && t.sequence < u.sequence) }
+
 // share is the permits and the requests of one user or tenant.
 type share struct {
 	shares *shares

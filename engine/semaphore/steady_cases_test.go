@@ -173,3 +173,21 @@ func TestSteadyShortCallsThatEndTogetherKeepTheirTenantsTurn(t *testing.T) {
 
 	w.wantGrants(acme, 2)
 }
+
+// Whenever one tenant calls, the others sleep. If all of them reserved, each would always find the permits reserved.
+func TestSteadyTenantsThatSleepBetweenCallsDoNotDeadlock(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("gpu", Definition{Limit: 4, ShareBy: "tenant"})
+	for _, name := range []string{"acme", "beta", "gamma", "delta"} {
+		w.add(stream{
+			name: name, tenant: name, wants: "gpu=4", workers: 1, hold: 2 * time.Minute,
+			style: shortCalls, call: 2 * time.Second, gap: 10 * time.Second,
+		})
+	}
+
+	w.watch(2 * time.Hour)
+
+	for _, s := range w.streams {
+		w.wantGrants(s, 12)
+	}
+}
