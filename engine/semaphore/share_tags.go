@@ -18,6 +18,18 @@ import (
 // When both tags have reached 60, gamma begins to wait. With a tag of 0, gamma alone would be served for a minute. So
 // it starts at the virtual time, the highest tag at which a share was served, which is about 60. Once the budget is
 // full again, past use is forgotten, and all shares start level in the next shortage.
+//
+// The algorithm is from P. Goyal, H. Vin and H. Cheng, "Start-time Fair Queueing" (SIGCOMM 1996). Ours differs from it
+// in these ways, so its bound on unfairness holds only within one shortage, and for exact estimates:
+//
+//   - Tags decide and advance only while a budget is short. Past use is forgotten when no budget is scarce any more,
+//     rather than when nobody waits.
+//   - All shares have the same weight. A share has one tag, for its next request, instead of two for each request.
+//   - Many requests are in service at once, so the virtual time is the highest start tag that was granted.
+//   - A request takes several resources, and the one of which it takes the most counts (serviceTime).
+//   - A cost is an estimate, so a tag is corrected after the grant (correctShare).
+//   - Only idleSharesMax idle shares keep their tags.
+//   - A promoted request, or one that has stepped aside (step_aside.go), goes before all tags.
 
 // tags is the order of the shares while a budget is short. It is kept up to date beside the usual order by permits
 // (share.go), so switching between the two needs no sorting.
@@ -32,7 +44,7 @@ type tags struct {
 	budgetShort bool
 	// awaitedBudget is the budget that the first candidate waits for, or "".
 	awaitedBudget string
-	// scarce has the budgets that were short since they were last full.
+	// scarce has the quotas that are short, and the rates that were short since they were last full.
 	scarce map[string]bool
 
 	// virtual is the virtual time. A share that begins to wait starts with at least this tag.
@@ -60,7 +72,7 @@ func (s *State) chooseShareOrder(sem *semaphore) {
 		if b.Name() == ss.awaitedBudget || cannotPayAll {
 			short = true
 			ss.scarce[b.Name()] = true
-		} else if full {
+		} else if full || b.IsQuota() { // A quota that pays a waiter at its reset is never seen full.
 			delete(ss.scarce, b.Name())
 		}
 	}
@@ -170,7 +182,9 @@ func (s *State) correctShare(sem *semaphore, l *Lease, p *Permits, charged map[s
 	correction := sh.serviceTime(p.Weight, p.Cost) - sh.serviceTime(p.Weight, charged)
 	if r, held := sem.holders.Get(l.Fence); held && r.tagged {
 		sh.tag = max(sh.tag, ss.floor) + correction
-	} else if correction > 0 { // The tag may not include the estimated cost, so a lower real cost gives nothing back.
+	} else if correction > 0 && ss.budgetShort {
+		// The tag may not include the estimated cost, so a lower real cost gives nothing back. Outside a shortage the
+		// virtual time stands still, so corrections would pile up.
 		sh.tag = ss.startTag(sh) + correction
 	}
 	ss.highest = max(ss.highest, sh.tag)

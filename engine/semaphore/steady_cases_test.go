@@ -191,3 +191,35 @@ func TestSteadyTenantsThatSleepBetweenCallsDoNotDeadlock(t *testing.T) {
 		w.wantGrants(s, 12)
 	}
 }
+
+// A request waits for midnight, so the quota is charged in the instant of its reset. Acme then uses more than it
+// estimates all morning, while nobody waits. That must not count when Beta makes the rate short.
+func TestSteadyUseInTheMorningDoesNotCountInTheAfternoon(t *testing.T) {
+	for name, tc := range map[string]struct {
+		used  int64
+		every time.Duration
+	}{
+		"the rate is never short":           {used: 3000, every: time.Minute},
+		"each report puts the rate in debt": {used: 12_000, every: 5 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newSteadyCase(t)
+			budgets := rate(10_000, time.Minute, 0)
+			budgets["daily"] = Budget{Amount: 5_000_000, Window: "day", Counts: "tokens"}
+			w.put("api", Definition{Limit: 8, ShareBy: "tenant", Limits: &Limits{Budgets: budgets}})
+			w.run(15 * time.Hour)
+			w.submit(client{name: "gamma", cost: 10_000}, 501)
+			w.watch(10 * time.Hour)
+			acme := w.add(stream{name: "acme", tenant: "acme", wants: "api", cost: 1000, used: tc.used})
+			for at := tc.every; at < 10*time.Hour; at += tc.every {
+				w.after(at, func() { w.beginJob(acme) })
+			}
+			w.watch(8 * time.Hour)
+
+			w.add(stream{name: "beta", tenant: "beta", wants: "api", workers: 6, hold: time.Second, cost: 2000})
+			w.watch(2 * time.Hour)
+
+			w.wantWaitsWithin(acme, 30*time.Second)
+		})
+	}
+}
