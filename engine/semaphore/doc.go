@@ -23,7 +23,7 @@
 //     higher priority counts as an earlier arrival. Of equal times, the request that the leader saw first comes first
 //     (subqueue.go, entry.before). request.setPromotion computes a waiter's position.
 //  3. The head of each subqueue is a candidate at one semaphore: the one that it waits for. A share that its own cap or
-//     budgets hold back has no candidate.
+//     budgets hold back has no candidate. Nor has one that waits for the reset of a common quota (step_aside.go).
 //  4. Without shares, candidates are ordered as in step 2. With shares, the share with the fewest permits is first, and
 //     ties go round robin (share.go). While a budget is short, the share that has used the least is first instead
 //     (share_tags.go).

@@ -318,12 +318,14 @@ func (s *State) competitors(sem *semaphore, r *request, own *subqueue) (list []c
 // turns. Without shares, or if r is promoted, only the waiters ahead of r in the queue compete.
 func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale float64) competitor {
 	c := competitor{subqueue: sub, requests: float64(sub.Len()), scale: scale, first: s.now}
+	head, _ := sub.Min()
 	if sem.shares == nil || r.promoted() {
 		c.requests = float64(countBefore(sub.requestSet, r.waiter.entry))
+	} else if r.waiter.isOwedTurn && !sem.shares.goesBefore(head.r, r) {
+		c.first = Never
 	}
-	head, _ := sub.Min()
 	for _, other := range head.r.semaphores {
-		c.first = max(c.first, other.budgets.BackoffUntil())
+		c.first = max(c.first, other.budgets.BackoffUntil(), s.forecastRecall(other, head.r))
 		p := head.r.permits(other)
 		capped := other.shareRoom(p.Share) < p.Weight
 		fullElsewhere := !slices.Contains(r.semaphores, other) && other.available() < p.Weight

@@ -3,7 +3,6 @@ package semaphore
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 )
@@ -110,16 +109,6 @@ func (r *request) setPromotion(p *promotion) {
 }
 
 func (r *request) promoted() bool { return r.waiter.promotion != nil }
-
-// promotedFirst adjusts e, the sort key with which the first waiter of a share competes against other shares. A
-// promoted waiter gets a key that comes before all shares. Any other key is returned unchanged.
-func promotedFirst(e entry) entry {
-	if e.r != nil && e.r.promoted() {
-		e = e.r.waiter.entry
-		e.rank = -math.MaxFloat64
-	}
-	return e
-}
 
 // resumePromotion lets a new request take up the promotion that it had before a failover, a reconnect or a timeout. It
 // returns that promotion, or nil.

@@ -86,6 +86,10 @@ type waiter struct {
 	// budgetWasDrained says that, after lackedPermits was set, other requests drained a budget that this request needs.
 	// From then on it reserves budgets with reservation.firm, so that it does not starve.
 	budgetWasDrained bool
+	// standsAside says that the request is in queue.aside.
+	standsAside bool
+	// isOwedTurn says that the request has stepped aside at some time, and so goes before other shares.
+	isOwedTurn bool
 	// timedOutBefore says that an earlier wait of the request has ended. See reservationsAtTimeout.
 	timedOutBefore bool
 
@@ -108,6 +112,8 @@ type queue struct {
 	subqueues btree.Map[string, *subqueue]
 	// candidates has the heads that wait for this semaphore. See firstCandidate for their order.
 	candidates requestSet
+	// aside has the requests that let other shares spend the rest of a quota (step_aside.go).
+	aside []*request
 
 	// reservations says who has reserved this semaphore's permits and budgets.
 	reservations reservationTable

@@ -351,8 +351,9 @@ func (sem *semaphore) appendCostReservations(
 // second timeout shows that the caller comes back. Clients send a key even if they will not ask again, and each of
 // those requests would otherwise hold up the queue for the duration PlaceKept.
 //
-// r reserves the budgets of its share, and the common resources only if it is the first candidate. A request for one
-// permit of one semaphore reserves no permit, since the next one that gets free is enough for it.
+// r reserves the budgets of its share, and the common resources only if it is the first candidate, or would be
+// recalled while its place is kept (step_aside.go). A request for one permit of one semaphore reserves no permit, since
+// the next one that gets free is enough for it.
 func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
 	if !r.waiter.timedOutBefore || r.state != stateWaiting || r.promoted() {
@@ -361,7 +362,8 @@ func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 	p := r.permits(sem)
 	const firm = false
 	reservations = s.shareBudgetReservations(sem, r, firm)
-	if sem.firstCandidate() != r {
+	recalledSoon := r.waiter.standsAside && sem.quotasReadyAt(r) <= s.now+PlaceKept
+	if sem.firstCandidate() != r && !recalledSoon {
 		return reservations
 	}
 	due, _ := sem.budgetsReadyAt(r)

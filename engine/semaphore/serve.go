@@ -29,7 +29,7 @@ import (
 //	a bundle's subqueues                                         updateBundle
 //	a share's permits, tag, own budgets or reservations of them  updateCandidate, with the share's subqueue
 //	the own budgets of several shares, or ObserveOnly            updateShareCandidates
-//	the time or a balance, before the order of shares is used    chooseShareOrder
+//	the time or a balance, before the order of shares is used    recallAside, then chooseShareOrder
 //	the definition of share budgets, or a template               ledger.Redefine
 //
 //	a field of semaphoreRecord                                   markSemaphoreDirty
@@ -77,6 +77,7 @@ func (s *State) servePending() {
 func (s *State) serve(sem *semaphore) {
 	for {
 		s.reserveForPromoted(sem) // Any change, and so each grant, may alter what promoted requests must reserve.
+		s.recallAside(sem)
 		if sem.queue.candidates.Len() == 0 {
 			return
 		}
@@ -102,6 +103,10 @@ func (s *State) serve(sem *semaphore) {
 			continue
 		}
 		ready, short := sem.budgetsReadyAt(r)
+		if ready > s.now && s.shouldStepAside(sem, r) {
+			s.stepAside(sem, r)
+			continue
+		}
 		if ready > s.now { // No call announces a refill or the end of a backoff.
 			s.setAlarm(&sem.alarm, ready)
 		}
@@ -136,10 +141,10 @@ func (sem *semaphore) predecessor(r *request) *request {
 	}
 	e := sem.shares.candidateEntry(sh, r)
 	if !sem.shares.budgetShort {
-		return firstBefore(sem.queue.candidates, promotedFirst(e))
+		return firstBefore(sem.queue.candidates, outOfTurnFirst(e))
 	}
 	e.rank = sem.shares.startTag(sh)
-	return firstBefore(sem.shares.byTag, promotedFirst(e))
+	return firstBefore(sem.shares.byTag, outOfTurnFirst(e))
 }
 
 // findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds

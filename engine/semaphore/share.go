@@ -198,6 +198,19 @@ func (ss *shares) candidateEntry(sh *share, r *request) entry {
 	return entry{rank: float64(sh.permits), at: t.at, sequence: t.sequence, r: r}
 }
 
+// outOfTurnFirst adjusts e, the sort key with which the first waiter of a share competes against other shares. Promoted
+// waiters come before all shares, and then those that have stepped aside. Any other key is returned unchanged.
+func outOfTurnFirst(e entry) entry {
+	switch {
+	case e.r.promoted():
+		e = e.r.waiter.entry
+		e.rank = -math.MaxFloat64
+	case e.r.waiter.isOwedTurn:
+		e.rank = -math.MaxFloat64 / 2
+	}
+	return e
+}
+
 // turnOf returns the turn of sh, whose first waiter is r. A share that already waits keeps its turn. Otherwise the turn
 // is the arrival of r, or the share's last grant if that was later. So a new request goes to the back, and a request
 // that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
@@ -225,8 +238,8 @@ func (ss *shares) savedTurn(r *request) turn {
 }
 
 // refreshShare brings a share's turn, alarm and indexes up to date, and returns the entry of its candidate. head is its
-// first waiter, or nil. A share that is at its cap, or whose own budgets cannot pay, gets the zero entry: it has no
-// candidate, and so holds up no other share.
+// first waiter, or nil. A share that is at its cap, whose own budgets cannot pay, or whose head stands aside gets the
+// zero entry: it has no candidate, and so holds up no other share.
 func (s *State) refreshShare(sh *share, head *request) (e entry) {
 	ss := sh.shares
 	s.stopAlarm(&sh.payable)
@@ -235,7 +248,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		e = ss.candidateEntry(sh, head)
 		sh.turn = turn{e.at, e.sequence}
 		ss.latest = turn{max(ss.latest.at, e.at), max(ss.latest.sequence, e.sequence)}
-		e = promotedFirst(e)
+		e = outOfTurnFirst(e)
 		ready, _ := s.shareBudgetsReadyAt(ss.sem, head)
 		if ready > s.now {
 			sh.payable.fire = func() { s.updateCandidate(&sh.subqueue) }
@@ -244,7 +257,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		if sh.selfBlocked && ready > s.now+ReturnMax {
 			s.setAlarm(&sh.payable, ready-ReturnMax) // Then the share is no longer self-blocked.
 		}
-		if ready > s.now || ss.sem.exceedsShareCap(head) {
+		if ready > s.now || ss.sem.exceedsShareCap(head) || head.waiter.standsAside {
 			e = entry{}
 		}
 	}

@@ -124,7 +124,7 @@ func (ss *shares) reindexByTag(sh *share, head entry) {
 			sh.tag = ss.startTag(sh)
 		}
 		head.rank = sh.tag
-		head = promotedFirst(head)
+		head = outOfTurnFirst(head)
 		ss.byTag.Set(head)
 		ss.asked.add(head.r, 1)
 	}

@@ -223,3 +223,25 @@ func TestSteadyUseInTheMorningDoesNotCountInTheAfternoon(t *testing.T) {
 		})
 	}
 }
+
+// Three tenants with random costs share an hourly quota. Its rest must not expire while it could pay one of them, and
+// each must get a window.
+func TestSimulationOfACommonQuota(t *testing.T) {
+	longIfRacing(t)
+	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
+		w := newSteadyLoad(t, random)
+		w.starvesAfter = 4 * time.Hour
+		w.put("api", Definition{Limit: pick(random, 0, 1, 4), ShareBy: "tenant", Limits: calendarQuota(100, "hour")})
+		for _, name := range []string{"acme", "beta", "gamma"} {
+			w.add(stream{
+				name: name, tenant: name, wants: "api", workers: pick(random, 1, 2),
+				hold: pick(random, time.Second, 5*time.Minute), cost: pick[int64](random, 1, 7, 40, 60, 100),
+				style: pick(random, oneCall, consuming, polling, shortCalls), call: 47 * time.Second, gap: 7 * time.Second,
+			})
+		}
+
+		w.watch(90 * time.Minute)
+		w.changeLeader()
+		w.watch(5 * time.Hour)
+	})
+}

@@ -84,6 +84,9 @@ func (s *State) leaveSubqueue(r *request) {
 	sub := r.waiter.subqueue
 	r.waiter.subqueue = nil
 	sub.Delete(r.waiter.entry)
+	if r.waiter.standsAside {
+		r.semaphores[0].queue.endAside(r)
+	}
 	if sub.Len() == 0 {
 		for _, sem := range r.semaphores {
 			sem.queue.subqueues.Delete(sub.name)

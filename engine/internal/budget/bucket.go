@@ -39,6 +39,13 @@ func (b Bucket) Capacity() int64 { return b.bucket.rule.Capacity() }
 // IsQuota reports whether the bucket is reset with each calendar window, instead of refilling steadily.
 func (b Bucket) IsQuota() bool { return b.bucket.rule.isQuota() }
 
+// TakesRefund reports whether a refund for a grant at date, in Unix seconds, would reach the bucket at the time now. A
+// quota takes none for an earlier window.
+func (b Bucket) TakesRefund(now time.Duration, date int64) bool {
+	present := b.bucket.refilled(now)
+	return present.inCurrentWindow(date)
+}
+
 // Tokens returns what the bucket holds at a time. A debt is negative.
 func (b Bucket) Tokens(at time.Duration) int64 { return b.bucket.refilled(at).Balance }
 

@@ -123,9 +123,10 @@ func (r *reader) examine(w *waiter) *finding {
 	f.Budget = o.Budget
 	f.Share = o.Share
 	f.ShareMax = o.ShareMax
-	// If a tenant's first request waits for that tenant's own cap or budget, it does not matter whose turn it is.
+	// If a tenant's first request waits for that tenant's own cap or budget, or stands aside, it does not matter whose
+	// turn it is.
 	heldByShare := o.Cause == semaphore.CauseShare || (o.Cause == semaphore.CauseBudget && w.OwnBudget)
-	shareWaits := w.Ahead == 0 && heldByShare
+	shareWaits := w.Ahead == 0 && (heldByShare || w.StandsAside)
 	switch {
 	case o.Cause == semaphore.CausePaused:
 		r.explainPaused(f)

@@ -107,6 +107,9 @@ func (f *finding) sayBudget() {
 		refill = "refills too slowly to wait for"
 	}
 	f.say("It needs %d of %s, which %s and %s.", cost, budget, balanceText(b), refill)
+	if w.StandsAside {
+		f.say("Other tenants may spend the rest until then, and it goes before them afterwards.")
+	}
 	if w.Obstacle.Lost {
 		f.say("The budget was emptied after a loss of data.")
 	}

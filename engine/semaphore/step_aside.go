@@ -1,0 +1,108 @@
+package semaphore
+
+import (
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// The request whose turn it is usually holds up all others, so that permits or tokens can collect for it. But a
+// calendar quota gains nothing until its reset, and then its rest expires.
+//
+// Say shares (tenants) have a daily quota in common, of which 3,499 are left. It is the turn of acme, whose request
+// costs 3,500. That request steps aside: acme has no candidate, as if it had spent a budget of its own, and the other
+// shares spend the rest. When the quota can pay, at midnight or after a top-up, the request is recalled. It then goes
+// before all other shares, or they could drain the quota again (outOfTurnFirst).
+//
+// Without shares nobody steps aside, because waiters are promised the order of their arrival.
+
+// asideMax is how many requests of a semaphore can stand aside at once, which bounds the work of recallAside. A further
+// one holds up the shares behind it.
+const asideMax = 100
+
+// strandsQuota reports whether the bucket b is a quota that has tokens left, but too few for the waiter r, and whether
+// r should therefore let other shares of sem pass.
+func (s *State) strandsQuota(sem *semaphore, r *request, b budget.Bucket) bool {
+	if sem.shares == nil || !b.IsQuota() || r.promoted() || sem.observeOnlyFor(r) {
+		return false
+	}
+	left := b.Tokens(s.now)
+	return 0 < left && left < b.Cost(r.waiter.cost)
+}
+
+// shouldStepAside reports whether r, the first candidate of sem, should step aside now. It stays while refunds of the
+// present holders could still pay it, because other shares would spend each refund as it came.
+func (s *State) shouldStepAside(sem *semaphore, r *request) bool {
+	for b := range sem.budgets.Buckets {
+		if s.strandsQuota(sem, r, b) && s.refundable(sem, b) < float64(b.Cost(r.waiter.cost)-b.Tokens(s.now)) {
+			return len(sem.queue.aside) < asideMax
+		}
+	}
+	return false
+}
+
+// refundable estimates how many tokens b would get back if all holders of sem reported that they had used none.
+func (s *State) refundable(sem *semaphore, b budget.Bucket) (tokens float64) {
+	sample(sem.holders.Len(), func(i int, scale float64) {
+		if _, r, _ := sem.holders.GetAt(i); r.state == stateHeld && b.TakesRefund(s.now, r.grantDate) {
+			tokens += scale * float64(r.permits(sem).Cost[b.Name()])
+		}
+	})
+	return tokens
+}
+
+// stepAside withdraws the candidate r. Call recallAside afterwards, which sets the alarm for its return.
+func (s *State) stepAside(sem *semaphore, r *request) {
+	r.waiter.standsAside = true
+	r.waiter.isOwedTurn = true
+	sem.queue.aside = append(sem.queue.aside, r)
+	sem.shares.awaitedBudget = ""
+	s.updateCandidate(r.waiter.subqueue)
+}
+
+// recallAside makes candidates again of the requests that stand aside, if the quotas can pay them now. It sets the
+// alarm for the others. Call it before deciding whose turn it is.
+func (s *State) recallAside(sem *semaphore) {
+	for _, r := range slices.Backward(sem.queue.aside) { // endAside moves only the elements behind r.
+		if ready := sem.quotasReadyAt(r); ready > s.now && !sem.observeOnlyFor(r) {
+			s.setAlarm(&sem.alarm, ready)
+			continue
+		}
+		sem.queue.endAside(r)
+		s.updateCandidate(r.waiter.subqueue)
+	}
+}
+
+// endAside takes r out of q.aside.
+func (q *queue) endAside(r *request) {
+	r.waiter.standsAside = false
+	q.aside = slices.DeleteFunc(q.aside, func(other *request) bool { return other == r })
+}
+
+// quotasReadyAt returns when the common quotas of sem can pay r, which may be in the past.
+func (sem *semaphore) quotasReadyAt(r *request) (at time.Duration) {
+	for b := range sem.budgets.Buckets {
+		if b.IsQuota() {
+			at = max(at, b.ReadyAt(b.Cost(r.waiter.cost)))
+		}
+	}
+	return at
+}
+
+// forecastRecall returns until when the waiter r stands aside, or will do so once it is first and no refund is to come.
+// It returns 0 if r does neither.
+func (s *State) forecastRecall(sem *semaphore, r *request) time.Duration {
+	for b := range sem.budgets.Buckets {
+		if r.waiter.standsAside || s.strandsQuota(sem, r, b) && len(sem.queue.aside) < asideMax {
+			return sem.quotasReadyAt(r)
+		}
+	}
+	return 0
+}
+
+// goesBefore reports whether head, the first waiter of another share, is served before owed, which is owed its turn.
+func (ss *shares) goesBefore(head, owed *request) bool {
+	keyOf := func(r *request) entry { return outOfTurnFirst(ss.candidateEntry(ss.of(r.permits(ss.sem).Share), r)) }
+	return keyOf(head).before(keyOf(owed))
+}
