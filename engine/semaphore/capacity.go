@@ -87,6 +87,20 @@ func (s *State) shareBudgetsReadyAt(sem *semaphore, r *request) (time.Duration, 
 	return sem.payableAt(r, s.shareBalance(sem, share), resource{kind: resourceShareBudget, share: share})
 }
 
+// awaitedResource returns the budget of sem or of r's share that takes longest to pay r, with its bucket. If no budget
+// is short, it returns the permits of sem and the zero bucket.
+func (s *State) awaitedResource(sem *semaphore, r *request) (resource, budget.Bucket) {
+	ready, short := sem.budgetsReadyAt(r)
+	ownReady, ownShort := s.shareBudgetsReadyAt(sem, r)
+	switch {
+	case ownReady > max(ready, s.now):
+		return resource{kind: resourceShareBudget, budget: ownShort.Name(), share: r.permits(sem).Share}, ownShort
+	case ready > s.now && short != (budget.Bucket{}):
+		return resource{kind: resourceBudget, budget: short.Name()}, short
+	}
+	return resource{kind: resourcePermits}, budget.Bucket{}
+}
+
 // Refuses returns an error if s would refuse the request a even with all permits free and all budgets full. weight is
 // the number of permits that a takes. Refuses looks at no other semaphore of the request.
 func Refuses(s *Semaphore, a *Acquire, weight int) *Error {

@@ -75,6 +75,8 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 
 		`the tenant "acme" of ` + spent + "; try again in about 1s":               {Share: "acme"},
 		spent + ", which was emptied after a loss of data; try again in about 1s": {Lost: true},
+
+		`sms has earlier requests waiting for its budget "daily"; try again in about 1s`: {Behind: true},
 	} {
 		obstacle.Cause = rules.CauseBudget
 		obstacle.Semaphore = "sms"

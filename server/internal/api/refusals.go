@@ -166,6 +166,9 @@ func explainObstacle(o rules.Obstacle) string {
 // explainBudget describes which budget cannot pay, and for how long. waitWords introduce that time.
 func explainBudget(o rules.Obstacle, waitWords string) string {
 	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
+	if o.Behind {
+		text = fmt.Sprintf("%s has earlier requests waiting for its budget %q", o.Semaphore, o.Budget)
+	}
 	if o.Share != "" {
 		text = fmt.Sprintf("the tenant %q of %s", o.Share, text)
 	}
