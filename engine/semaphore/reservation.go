@@ -24,8 +24,8 @@ import (
 //  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
 //     in common is in force against older requests too, unless those are promoted (priorReserver). Meanwhile only a
 //     request with an earlier turn may reserve the same resource (reservedInEarlierTurn).
-//  5. A request that waits for a refill or a backoff reserves no permits, which would only idle (candidateReservations).
-//     But after a long wait for permits, it keeps them through a short refill (permitWait).
+//  5. A request that waits for a refill or a backoff reserves no permits, which would only idle
+//     (candidateReservations). But it keeps them if that wait is short beside its wait for permits (permitWait).
 //  6. A request reserves no permits while an older reservation would keep it out even if all holders released.
 //     Otherwise reservations would form a chain (mayReservePermits).
 //  7. A budget is reserved as late as possible, which is when it could no longer refill in time
@@ -43,7 +43,7 @@ import (
 // wait for the locks {0,1}, {1,2}, {2,3} and so on. The first reserves 1. The second does not reserve 2, or in the end
 // all locks would idle.
 //
-// Inheritance (rule 10). Now the holder of the licence also has 2 GPUs. Its release gives the waiting job all that it
+// Inheritance (rule 10). Say the holder of the licence also has 2 GPUs. Its release gives the waiting job all that it
 // needs, so later requests may take the other 2.
 //
 // Budgets (rules 5, 7 and 8). A job costs 80 tokens of the rate A and 80 of the rate B. A can pay in 60 s. B holds 100
@@ -308,23 +308,21 @@ type permitWait struct {
 	since time.Duration
 	// total is the length of the waits that have ended.
 	total time.Duration
-	// keepUntil is the time by which the budgets must be able to pay, for the permits to stay reserved.
+	// keepUntil is the time by which a refill or a backoff must end, for the permits to stay reserved.
 	keepUntil time.Duration
 }
 
 // begin records that the request lacks permits, which it may have done before.
 func (w *permitWait) begin(now time.Duration) { w.since = cmp.Or(w.since, now) }
 
-// end records that something other than permits holds the request back. cause is an Obstacle.Cause.
-func (w *permitWait) end(now time.Duration, cause string) {
+// end records that something other than permits holds the request back.
+func (w *permitWait) end(now time.Duration) {
 	if w.since == 0 {
 		return
 	}
 	w.total += now - w.since
 	w.since = 0
-	if cause == CauseBudget {
-		w.keepUntil = now + w.total/2
-	}
+	w.keepUntil = now + w.total/2
 }
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and

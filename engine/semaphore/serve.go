@@ -204,7 +204,7 @@ func (s *State) setAwaited(r *request, i int) {
 		w.permitWait.begin(s.now)
 		return
 	}
-	w.permitWait.end(s.now, cause)
+	w.permitWait.end(s.now)
 	if cause == CauseBudget {
 		w.budgetWasDrained = w.lackedPermits
 	}
