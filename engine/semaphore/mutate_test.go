@@ -21,7 +21,7 @@ var bookkeeping = map[string][]string{
 		"wakeSparing", "chooseShareOrder", "markLeaseDirty", "markUsageDirty", "markSemaphoreDirty", "Redefine",
 		"balanceChanged", "endPromotion", "keepPromotion", "expirePromotions", "reserveForPromoted", "requeue",
 		"addTopUpKey", "trimTopUpKeys", "dropTopUpKey", "dropAllTopUpKeys",
-		"startCauseChecks", "stopCauseChecks", "checkDueCauses", "updateOwnerCandidate",
+		"startCauseChecks", "stopCauseChecks", "checkDueCauses", "updateOwnerCandidate", "reserve", "recallAside",
 	},
 	"../internal/budget": {"markChanged", "OnChange", "keep", "queueRecord"},
 }
@@ -32,6 +32,108 @@ var planted = []struct {
 	name, file, old, new string
 	suites               []suite
 }{
+	{
+		"reservation rule 1: a first candidate reserves nothing", "reservation.go",
+		"if sem.queue.reserver != r {", "if MUTANT || sem.queue.reserver != r {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 2: the first timeout reserves", "reservation.go",
+		"if !r.waiter.timedOutBefore ||", "if !MUTANT && !r.waiter.timedOutBefore ||", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 2: a kept place reserves nothing", "reservation.go",
+		"return r.waiter.reservations, Never",
+		"if MUTANT { return nil, Never }; return r.waiter.reservations, Never",
+		suitesOfTheQueue,
+	},
+	{
+		"reservation rule 3: a reservation binds older requests", "reservation.go",
+		"return firstBefore(reservers,",
+		"if e, _ := reservers.Min(); MUTANT && e.r != r { return e.r }; return firstBefore(reservers,",
+		suitesOfTheQueue,
+	},
+	{
+		"reservation rule 4: an older request of another share passes", "reservation.go",
+		"first.r != r {", "!MUTANT && first.r != r {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 4: a later turn reserves too", "reservation.go",
+		"if other == nil {", "if MUTANT || other == nil {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 4: an earlier turn does not reserve", "reservation.go",
+		"return other.waiter.turn.before(", "return MUTANT || other.waiter.turn.before(", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 5: permits are reserved during any refill", "reservation.go",
+		"withPermits := due <=", "withPermits := MUTANT && awaitsRefill || due <=", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 5: permits are not kept through a short refill", "reservation.go",
+		"if w.since == 0 {", "if MUTANT || w.since == 0 {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 5: permits are kept through a long refill", "reservation.go",
+		"now + w.total/2", "now + w.total/2; if MUTANT { w.keepUntil = Never }", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 6: reservations form a chain", "reservation.go",
+		"if bothFit {", "if MUTANT || bothFit {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 7: a budget is reserved too early", "reservation.go",
+		"from > now {", "!MUTANT && from > now {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 8: no reservation is firm", "reservation.go",
+		"if need > burst && isFirm {", "if !MUTANT && need > burst && isFirm {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 8: each reservation is firm", "reservation.go",
+		"isFirm := ", "isFirm := MUTANT || ", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 9: a candidate reserves during a pause", "reservation.go",
+		"return r.awaitedAsHead().paused", "return !MUTANT && r.awaitedAsHead().paused", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 9: a kept place reserves during a pause", "reservation.go",
+		"return slices.ContainsFunc(r.semaphores,",
+		"return !MUTANT && slices.ContainsFunc(r.semaphores,",
+		suitesOfTheQueue,
+	},
+	{
+		"reservation rule 10: nothing is inherited", "reservation.go",
+		"if !waitsForRelease {", "if MUTANT || !waitsForRelease {", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 10: a disabled slot is inherited", "reservation.go",
+		"|| sem.def.EnabledSlots() <", "|| !MUTANT && sem.def.EnabledSlots() <", suitesOfTheQueue,
+	},
+	{
+		"reservation rule 10: a cooling permit is inherited", "reservation.go",
+		"if sem.def.MinHold > 0", "if !MUTANT && sem.def.MinHold > 0", suitesOfTheQueue,
+	},
+	{
+		"turns: a saved turn is used twice", "share.go",
+		"> r.waiter.turn.at {", "> r.waiter.turn.at && !MUTANT {", suitesOfTheQueue,
+	},
+	{
+		"turns: a request that stepped aside is not first afterwards", "share.go",
+		"case e.r.waiter.isOwedTurn:", "case !MUTANT && e.r.waiter.isOwedTurn:", suitesOfTheQueue,
+	},
+	{
+		"turns: a request steps aside although refunds could pay it", "step_aside.go",
+		"r.state == stateHeld &&", "!MUTANT && r.state == stateHeld &&", suitesOfTheQueue,
+	},
+	{
+		"turns: a quota stays scarce after its reset", "share_tags.go",
+		"|| b.IsQuota() {", "|| !MUTANT && b.IsQuota() {", suitesOfTheQueue,
+	},
+	{
+		"turns: corrections count outside a shortage", "share_tags.go",
+		"&& ss.budgetShort {", "&& (MUTANT || ss.budgetShort) {", suitesOfTheQueue,
+	},
 	{
 		"the backoff of an idle name is not loaded", "../internal/budget/ledger.go",
 		"b.backoffUntil = record.BackoffUntil", "if !MUTANT { b.backoffUntil = record.BackoffUntil }", suitesOfTheRules,
@@ -559,6 +661,8 @@ var suitesOfTheRules = []suite{
 	{Dir: ".", Run: "EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
 	{Dir: ".", Skip: "TestScripts|EveryFeature|ManyTenants|Idle|SharesDivide|Format5"},
 }
+
+var suitesOfTheQueue = []suite{{Dir: ".", Run: "TestScripts"}, {Dir: ".", Run: "TestSteady|TwoBusyLimits|ThatPolls"}}
 
 var suitesOfRights = []suite{{Dir: "../../server", Run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
 

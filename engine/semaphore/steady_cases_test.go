@@ -224,6 +224,21 @@ func TestSteadyUseInTheMorningDoesNotCountInTheAfternoon(t *testing.T) {
 	}
 }
 
+// A daily rate is never full while Acme works, so past use is not forgotten. But only use during a shortage counts.
+func TestSteadyUseBetweenTwoShortagesDoesNotCount(t *testing.T) {
+	w := newSteadyCase(t)
+	w.put("api", Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(10, time.Second, 864_000)}})
+	w.submit(client{name: "gamma", cost: 8640}, 101)
+	w.watch(30 * time.Minute)
+	acme := w.add(stream{name: "acme", tenant: "acme", wants: "api", workers: 1, hold: time.Minute, cost: 1, used: 200})
+	w.watch(4 * time.Hour)
+
+	w.add(stream{name: "beta", tenant: "beta", wants: "api", workers: 2, hold: time.Second, cost: 500})
+	w.watch(time.Hour)
+
+	w.wantWaitsWithin(acme, 2*time.Minute)
+}
+
 // Three tenants with random costs share an hourly quota. Its rest must not expire while it could pay one of them, and
 // each must get a window.
 func TestSimulationOfACommonQuota(t *testing.T) {
@@ -236,7 +251,8 @@ func TestSimulationOfACommonQuota(t *testing.T) {
 			w.add(stream{
 				name: name, tenant: name, wants: "api", workers: pick(random, 1, 2),
 				hold: pick(random, time.Second, 5*time.Minute), cost: pick[int64](random, 1, 7, 40, 60, 100),
-				style: pick(random, oneCall, consuming, polling, shortCalls), call: 47 * time.Second, gap: 7 * time.Second,
+				style: pick(random, oneCall, consuming, polling, shortCalls),
+				call:  47 * time.Second, gap: 7 * time.Second,
 			})
 		}
 
@@ -244,4 +260,85 @@ func TestSimulationOfACommonQuota(t *testing.T) {
 		w.changeLeader()
 		w.watch(5 * time.Hour)
 	})
+}
+
+// The manual names workloads in which a caller is passed again and again, and a remedy for each. Each case returns that
+// caller. Its remedy must at least halve the caller's longest wait.
+func TestSteadyStarvationThatTheManualNamesHasARemedy(t *testing.T) {
+	for name, populate := range map[string]func(w *steadyLoad, remedied bool) *stream{
+		"a busy branch stops superseding": func(w *steadyLoad, remedied bool) *stream {
+			w.put("builder", Definition{Limit: 1})
+			w.add(stream{name: "others", wants: "builder", workers: 4, hold: time.Minute})
+			branch := stream{name: "branch", wants: "builder", interval: time.Minute, start: time.Minute}
+			if !remedied {
+				branch.style = superseding
+			}
+			return w.add(branch)
+		},
+		"a large request times out before it is cut off": func(w *steadyLoad, remedied bool) *stream {
+			w.put("db", Definition{Limit: 4})
+			w.add(stream{name: "readers", wants: "db", workers: 8, hold: 2 * time.Minute})
+			large := stream{
+				name: "large", wants: "db=4", workers: 1, start: time.Minute,
+				style: reconnects, call: 10 * time.Second, gap: promptly,
+			}
+			if remedied {
+				large.style = shortCalls
+			}
+			return w.add(large)
+		},
+		"visitors share one tenant name": func(w *steadyLoad, remedied bool) *stream {
+			w.put("llm", Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(10, time.Second, 600)}})
+			visitors := stream{name: "visitors", tenant: newTenants, wants: "llm", workers: 5, cost: 100}
+			if remedied {
+				visitors.tenant = "visitors"
+			}
+			w.add(visitors)
+			return w.add(stream{name: "acme", tenant: "acme", wants: "llm", workers: 1, cost: 500, start: time.Minute})
+		},
+		"a request behind an older reservation is promoted": func(w *steadyLoad, remedied bool) *stream {
+			for _, name := range []string{"a", "b"} {
+				w.put(name, Definition{Limit: 4})
+				w.add(stream{name: name, wants: name, workers: 6, hold: time.Minute})
+			}
+			w.put("lock", Definition{Limit: 1})
+			w.add(stream{name: "long", wants: "lock", workers: 1, hold: 10 * time.Hour})
+			w.add(stream{name: "older", wants: "lock a b", workers: 1, start: time.Minute})
+			both := w.add(stream{name: "both", wants: "a b"})
+			w.watch(2 * time.Minute)
+			w.beginJob(both)
+			if remedied {
+				w.promote(both.latest)
+			}
+			return both
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			longestWait := func(remedied bool) time.Duration {
+				w := newSteadyLoad(t, newDice(0))
+				caller := populate(w, remedied)
+				w.watch(30 * time.Minute)
+				return caller.longestWait
+			}
+
+			if with, without := longestWait(true), longestWait(false); with > without/2 {
+				t.Errorf("got a wait of %v with the remedy, want at most half of the %v without it", with, without)
+			}
+		})
+	}
+}
+
+// Chats cost more than they estimate, so the rate is in debt whenever the GPU gets free, whatever is reserved.
+func TestSteadyLowEstimatesDoNotStarveARequestForARateAndAPermit(t *testing.T) {
+	w := newSteadyCase(t)
+	w.starvesAfter = 2 * time.Hour
+	w.put("llm", Definition{Limit: 8, Limits: &Limits{Budgets: rate(100_000, time.Hour, 0)}})
+	w.put("gpu", Definition{Limit: 1})
+	w.add(stream{name: "chat", wants: "llm", workers: 8, hold: 5 * time.Second, cost: 1000, used: 3500})
+	w.add(stream{name: "training", wants: "gpu", workers: 2, hold: 5 * time.Minute})
+	both := w.add(stream{name: "both", wants: "gpu llm", workers: 1, hold: time.Minute, cost: 1000, start: time.Minute})
+
+	w.watch(8 * time.Hour)
+
+	w.wantGrants(both, 15)
 }

@@ -158,9 +158,7 @@ func (m *steadyMix) drawStream(name string) stream {
 // disturb may promote a job, pause a semaphore for a while, and change the leader.
 func (m *steadyMix) disturb() {
 	if n := m.random.Int(); m.uses("promotions", 2) && len(m.waiting) > 0 {
-		j := m.waiting[n%len(m.waiting)]
-		_, _, err := m.state.Promote(m.now, j.request.Wants[0].Semaphore, j.request.ID)
-		j.promoted = j.promoted || err == nil // A poller may have an uncollected lease already.
+		m.promote(m.waiting[n%len(m.waiting)])
 	}
 	if name := pick(m.random, m.common...); m.uses("pauses", 3) {
 		d := m.definitions[name]

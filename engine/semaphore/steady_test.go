@@ -220,6 +220,12 @@ func (w *steadyLoad) runJob(j *steadyJob, l *Lease) {
 	})
 }
 
+// promote puts a job first. That fails for a poller that has an uncollected lease already.
+func (w *steadyLoad) promote(j *steadyJob) {
+	_, _, err := w.state.Promote(w.now, j.request.Wants[0].Semaphore, j.request.ID)
+	j.promoted = j.promoted || err == nil
+}
+
 // changeLeader has the open calls come back to a new leader in random order.
 func (w *steadyLoad) changeLeader() {
 	w.failover()

@@ -66,6 +66,21 @@ var examples = map[string]func(s *scene){
 		s.advance(5 * time.Minute)
 		s.acquire("my-job", "gpu=2")
 	},
+	"inherited": func(s *scene) {
+		s.put("gpu", engine.Definition{Limit: 4})
+		s.put("licence", engine.Definition{Limit: 1})
+		s.acquire("render-7", "licence gpu=2")
+		s.acquire("big-job", "licence gpu=3")
+		s.acquire("my-job", "gpu=2")
+	},
+	"aside": func(s *scene) {
+		daily := map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}
+		s.put("llm", engine.Definition{Limit: 1, ShareBy: "tenant", Limits: &semaphore.Limits{Budgets: daily}})
+		s.release(s.acquire("first", "llm", tenant("beta"), cost(40)))
+		s.acquire("big-job", "llm", tenant("acme"), cost(70))
+		s.acquire("chat", "llm", tenant("beta"), cost(1))
+		s.acquire("my-job", "llm", tenant("beta"), cost(1))
+	},
 	"queue": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 6})
 		for i := range 5 {
