@@ -77,4 +77,6 @@
 // anything, a call is missing. To replay a failure, run
 //
 //	go test ./engine/semaphore -run EveryFeature -sim.seeds=1 -sim.seed=49
+//
+// A rule that helps one kind of caller usually costs another. steady_mixes_test.go says how to find out which.
 package semaphore

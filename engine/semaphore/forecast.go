@@ -26,6 +26,8 @@ import (
 //   - If an empty budget of its own allows beta only one request in 2 s, just one is ready within the 3 s
 //     (competitor.readyBy). That makes 35 tokens, or 3.5 s. No further request is ready by then, so this is the result
 //     (dueWithCompetitors).
+//
+// forecast_timeouts.go shortens the result if waiters will give up before they can be paid.
 
 const (
 	// samplesMax is how many subqueues or leases a forecast looks at, so that it costs the same in any queue.

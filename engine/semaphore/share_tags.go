@@ -20,7 +20,7 @@ import (
 // full again, past use is forgotten, and all shares start level in the next shortage.
 //
 // The algorithm is from P. Goyal, H. Vin and H. Cheng, "Start-time Fair Queueing" (SIGCOMM 1996). Ours differs from it
-// in these ways, so its bound on unfairness holds only within one shortage, and for exact estimates:
+// in these ways, so the paper's bound on unfairness does not carry over:
 //
 //   - Tags decide and advance only while a budget is short. Past use is forgotten when no budget is scarce any more,
 //     rather than when nobody waits.

@@ -23,7 +23,7 @@ type subqueue struct {
 	total total
 	// share is nil without ShareBy.
 	share *share
-	// candidate is zero while the subqueue is empty or in a bundle, or while its share is at its cap or cannot pay.
+	// candidate is zero while the subqueue is empty or in a bundle, or while refreshShare holds its share back.
 	candidate candidate
 	// bundle is the bundle that the subqueue belongs to, or nil.
 	bundle *bundle
