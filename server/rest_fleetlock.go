@@ -30,9 +30,6 @@ type fleetlockRequest struct {
 	} `json:"client_params"` // The machine that asks.
 }
 
-// viaFleetLock is the Holder.Via of a lease that preReboot has taken.
-const viaFleetLock = "fleetlock"
-
 var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
 
 // machineOf returns the id of the machine that asks, and the semaphore of its group. Unlike the rest of the API, the
@@ -75,7 +72,7 @@ func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, er
 // isMachineLease reports whether who may treat a lease with the machine's name as the machine's own. Any user can send
 // any name, so another user's lease counts only if it was taken through FleetLock.
 func isMachineLease(holder engine.Holder, who *auth.Principal) bool {
-	return holder.Via == viaFleetLock || (holder.Principal == who.Name && holder.Realm == who.Realm)
+	return holder.IsRebootLock() || (holder.Principal == who.Name && holder.Realm == who.Realm)
 }
 
 // confirmRebootLease reports whether the machine id holds a lease already. Finding the lease is not enough: this leader
@@ -118,7 +115,7 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	if confirmed, err := s.confirmRebootLease(id, semaphore, who); confirmed || err != nil {
 		return err
 	}
-	holder := s.trustedProxies.HolderOf(r, who, viaFleetLock)
+	holder := s.trustedProxies.HolderOf(r, who, rules.ViaFleetLock)
 	holder.Name = id
 	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
 	acquire := engine.Acquire{Wants: pending.wants, Limit: 1, TTL: engine.Never, Holder: holder}

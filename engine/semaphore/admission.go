@@ -52,7 +52,7 @@ func (a *Acquire) Footprint() int {
 }
 
 // overHTTP reports whether the request has an HTTP connection of its own.
-func (h *Holder) overHTTP() bool { return h.Via == "http" || h.Via == "hold" }
+func (h *Holder) overHTTP() bool { return h.Via == ViaHTTP || h.Via == ViaHold }
 
 func (h *Holder) callFootprint() int {
 	if h.overHTTP() {

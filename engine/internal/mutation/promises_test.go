@@ -25,7 +25,7 @@ func addPromiseMutants(mutants *Set) {
 		},
 		{
 			"a late cancel undoes a reboot lock", "engine/semaphore/lease.go",
-			"if r.lease.Holder.Via == viaFleetLock {", "if !MUTANT && r.lease.Holder.Via == viaFleetLock {", simulation,
+			"if r.lease.Holder.IsRebootLock() {", "if !MUTANT && r.lease.Holder.IsRebootLock() {", simulation,
 		},
 		{
 			"an abandoned steady-state is served", "server/rest_fleetlock.go",

@@ -47,6 +47,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -164,7 +165,7 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 		hub:       hub,
 		conn:      socket,
 		tcp:       connBelow(socket, r),
-		holder:    hub.trustedProxies.HolderOf(r, who, "channel"),
+		holder:    hub.trustedProxies.HolderOf(r, who, rules.ViaChannel),
 		revocable: UnderstandsRevoke(r),
 	}
 	c.who.Store(who)

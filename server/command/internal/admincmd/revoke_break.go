@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
@@ -121,7 +122,7 @@ func printRevoked(cmd *cobra.Command, l *client.LeaseInfo, semaphore, minHold st
 	left := max(cli.Millis(*l.EndsInMS), minHoldLeft).Truncate(time.Second) + time.Second
 	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
 	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatDuration(left))
-	if l.Via == "http" {
+	if l.Via == rules.ViaHTTP {
 		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
 	}
 	if minHoldLeft <= 0 {
