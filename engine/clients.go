@@ -68,6 +68,8 @@ type clients struct {
 	recoveryPauseEnd time.Duration
 	// lastCommandSeq is the number of the last command.
 	lastCommandSeq int64
+	// disconnectSeq is what lastCommandSeq was when link last became nil.
+	disconnectSeq int64
 	// unanswered has the commands that wait for an answer, by their number.
 	unanswered map[int64]*sentCommand
 	// renewing has the requests whose leases this replica renews, by lease ID.
@@ -160,7 +162,13 @@ func (c *clients) disconnect(l link) {
 	defer c.mu.Unlock()
 	if c.link == l {
 		c.link = nil
+		c.disconnectSeq = c.lastCommandSeq
 	}
+}
+
+// mayHaveSent reports whether a leader may have got the command for which send returned seq. The caller holds mu.
+func (c *clients) mayHaveSent(seq int64) bool {
+	return seq != 0 && (c.link != nil || seq <= c.disconnectSeq)
 }
 
 // awaitLeader waits until this replica is connected to a leader, or ctx ends.

@@ -68,6 +68,45 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	})
 }
 
+// Only an acquire that a leader may have seen needs a cancel, which keeps the request's part of the quota.
+func TestARequestThatEndsInAnOutageKeepsQuotaOnlyIfItWasSent(t *testing.T) {
+	for name, test := range map[string]struct {
+		askAfter, endAfter time.Duration
+		wantCancels        int
+	}{
+		"sent to the failing leader":     {0, time.Minute, 1},
+		"given up while a leader is due": {6 * time.Second, 0, 0},
+		"refused after waiting for one":  {6 * time.Second, time.Minute, 0},
+		"refused immediately":            {time.Minute, 0, 0},
+	} {
+		for method, end := range map[string]func(*Request){"Untold": (*Request).Untold, "Cancel": (*Request).Cancel} {
+			t.Run(name+"/"+method, func(t *testing.T) {
+				testenv.VirtualTime(t, func(t *testing.T) {
+					wire, nodes := newWiredNode()
+					e := open(t, Config{Nodes: nodes})
+					wire.Set(quorumtest.Silence)
+					time.Sleep(test.askAfter)
+
+					r := requestLease(e, mutexRequest("db", noWait), autoRenewed)
+					time.Sleep(test.endAfter)
+					end(r.Request)
+
+					e.clients.mu.Lock()
+					got := e.clients.memoryQuota.UsedBy(r.acquire.Holder.Principal)
+					want := test.wantCancels * r.acquire.Footprint()
+					e.clients.mu.Unlock()
+					if got != want {
+						t.Errorf("the request keeps %d bytes of the quota, want %d", got, want)
+					}
+					wire.Set(nil)
+					time.Sleep(10 * time.Second)
+					requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+				})
+			})
+		}
+	}
+}
+
 // An operator breaks a lease while its follower is disconnected. The next regular renewal is 20 minutes away, or never
 // comes. So the follower must renew within the 10 s of renewAllWithin after it reconnects, and tell the holder.
 func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
