@@ -64,30 +64,45 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 	assert.Lacks(t, leases, "ends_in_ms")
 }
 
+// expectDropped has s serve a call that the machine "a" has given up.
+func expectDropped(t *testing.T, s *servertest.Replica, call string) {
+	t.Helper()
+	left, leave := context.WithCancel(t.Context())
+	leave()
+	r := httptest.NewRequestWithContext(left, "POST", s.URL+"/fleetlock/v1/"+call, strings.NewReader(machine("a")))
+	r.RemoteAddr = "127.0.0.1:1"
+	r.Header.Set("Fleet-Lock-Protocol", "true")
+	defer func() {
+		if got, _ := recover().(error); !errors.Is(got, http.ErrAbortHandler) {
+			t.Errorf("%s ended with %v, want it to drop the connection", call, got)
+		}
+	}()
+	s.ServeHTTP(httptest.NewRecorder(), r)
+}
+
 func TestNoServerServesASteadyStateWhoseClientHasLeft(t *testing.T) {
 	t.Parallel()
 	servers := servertest.ServeReplicas(t, 2)
 	leader, _ := servertest.AwaitLeader(t, servers)
 	leader.ExpectStatus(200, "POST", "/fleetlock/v1/pre-reboot", machine("a"), fromMachine)
-	left, leave := context.WithCancel(t.Context())
-	leave()
 
 	for _, s := range servers {
-		body := strings.NewReader(machine("a"))
-		r := httptest.NewRequestWithContext(left, "POST", s.URL+"/fleetlock/v1/steady-state", body)
-		r.RemoteAddr = "127.0.0.1:1"
-		r.Header.Set("Fleet-Lock-Protocol", "true")
-		func() {
-			defer func() {
-				if got, _ := recover().(error); !errors.Is(got, http.ErrAbortHandler) {
-					t.Errorf("the handler ended with %v, want it to drop the connection", got)
-				}
-			}()
-			s.ServeHTTP(httptest.NewRecorder(), r)
-		}()
+		expectDropped(t, s, "steady-state")
 
 		leader.ExpectStatus(409, "POST", "/fleetlock/v1/pre-reboot", machine("b"), fromMachine)
 	}
+}
+
+func TestNoServerServesAPreRebootWhoseClientHasLeft(t *testing.T) {
+	t.Parallel()
+	servers := servertest.ServeReplicas(t, 2)
+	leader, _ := servertest.AwaitLeader(t, servers)
+
+	for _, s := range servers {
+		expectDropped(t, s, "pre-reboot")
+	}
+
+	leader.ExpectStatus(200, "POST", "/fleetlock/v1/pre-reboot", machine("b"), fromMachine)
 }
 
 func TestFleetLockMatchesOnlyItsOwnLeasesAndTheCallers(t *testing.T) {
