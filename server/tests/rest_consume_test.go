@@ -56,6 +56,33 @@ func TestAConsumeWarnsOfWhatLimitsLessThanIntended(t *testing.T) {
 		`"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
 }
 
+func TestAConsumeWarnsOfPermitsOnlyWhereTheyCannotMatter(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		fields, request string
+		wantWarning     bool
+	}{
+		"only a rate":    {"", "permits=500", true},
+		"with tenants":   {`,"share_by":"tenant"`, "permits=2&attr.tenant=a", true},
+		"one permit":     {"", "permits=1", false},
+		"a limit":        {`,"limit":1000`, "permits=500", false},
+		"a min_hold":     {`,"min_hold":"1s"`, "permits=500", false},
+		"a tenant's cap": {`,"share_by":"tenant","share_max":600`, "permits=500&attr.tenant=a", false},
+		"a policy":       {`,"policy":{"name":"builtin:size","config":"bytes 1000"}`, "permits=500", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := servertest.Serve(t, servertest.WithPolicies(t))
+			s.ExpectStatus(201, "PUT", db, `{"budgets":{"sms":{"rate":"100/1h"}}`+test.fields+"}")
+
+			got := s.ExpectStatus(200, "POST", db+"/consume", test.request)
+
+			assert.Contains(t, got, `"cost":{"sms":1}`)
+			assert.Equal(t, "a warning in "+got, strings.Contains(got, "you probably mean cost"), test.wantWarning)
+			assert.Lacks(t, s.ExpectStatus(200, "POST", db+"/acquire", test.request), "warnings")
+		})
+	}
+}
+
 func TestARefusalNamesMinHold(t *testing.T) {
 	t.Parallel()
 	s := servertest.Serve(t)

@@ -17,10 +17,10 @@ func NewConsume() *cobra.Command {
 	var request client.Request
 	var attributes []string
 	cmd := &cobra.Command{
-		Use:   "consume NAME[=PERMITS]...",
+		Use:   "consume NAME...",
 		Short: "Count one call against a rate limit; there is no lease to release",
-		Long: "Charges budgets without taking a lease. It exits with 75 if a budget has too little left; " +
-			"--json prints what remains.",
+		Long: "Charges budgets without taking a lease. A call costs 1 of each budget, unless you pass --cost. " +
+			"It exits with 75 if a budget has too little left; --json prints what remains.",
 		Example: `  permitd consume mails && send-mail
   permitd consume llm --cost tokens=12000 --wait 1m`,
 		Args: cobra.MinimumNArgs(1),
@@ -53,6 +53,9 @@ func NewConsume() *cobra.Command {
 	}
 	cli.AddRequestFlags(cmd.Flags(), &request, &attributes, 0)
 	cmd.Flags().Lookup("ttl").Hidden = true
+	cmd.Flags().Lookup("limit").Hidden = true // The semaphore that it creates would limit no rate.
+	cmd.Flags().Lookup("key").Usage = "idempotency key: a retry with it within a minute is not charged again"
+	cmd.Flags().Lookup("wait").Usage = "how long to wait in the queue; 0 gives up immediately if a budget is short"
 	r.AddOutputFlags(cmd)
 	return cmd
 }

@@ -146,7 +146,7 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 	if takesNoPattern && strings.Contains(strings.Join(args, ""), "*") {
 		Warn(cmd, "the * in %s is not a wildcard; permitd ls lists names by prefix", args[0])
 	}
-	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") {
+	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") && cmd.Name() != "consume" {
 		return
 	}
 	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
