@@ -1,7 +1,24 @@
-// Package server is the HTTP server of permitd: REST, hold streams and the lease channel. Every replica serves all of
-// them.
+// Package server runs a permitd server inside a Go program. It serves REST, hold streams and the lease channel, as
+// "permitd serve" does. To use a server that runs elsewhere, you need only package
+// [github.com/permitd/permitd/server/client]. For a test, use [github.com/permitd/permitd/server/client/permitdtest].
 //
-// # The files
+// # Embedding a server
+//
+// The package's example, in example_test.go, is a whole program with these steps:
+//
+//  1. Open the store: a directory with [github.com/permitd/permitd/engine/localnode], or Redis with
+//     [github.com/permitd/permitd/engine/redisnode]. Servers that share Redis nodes also need [Config.Advertise].
+//  2. If semaphores are to have policies, create a host with [policies.New].
+//  3. Call [New], run [Server.Serve] in a goroutine, and wait for [Server.Ready].
+//  4. Declare semaphores and take permits through a client.
+//  5. Close the client, call [Server.Shutdown], and close the store, in this order.
+//
+// Without [Config.Tokens], everybody who reaches the listener may do everything. In that case, listen on a loopback
+// address, and set [Config.LocalOnly].
+//
+// # For contributors
+//
+// The rest of this comment is for those who change the server.
 //
 // Start with routes.go, which has the middleware and the table of endpoints. server.go builds the parts. The prefix of
 // most other files is their role:
