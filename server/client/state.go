@@ -2,7 +2,11 @@ package client
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"time"
+
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 // This file has the states of a Lease. Start here to read the client.
@@ -26,6 +30,7 @@ import (
 //	cancelling     the cancel is answered, or its deadline passes                done           forget
 //	held           "renewed", "expiring" or "revoked" arrives                    held           updateValidity
 //	               the program releases it                                       releasing      withdraw
+//	               the caller gives up before Acquire has returned it            releasing      withdraw
 //	               it expires, "lost" arrives, or an attach is refused for good  lost           lose
 //	               its connection breaks, and it has ReleaseOnDisconnect         lost           lose
 //	releasing      "released" or "lost" arrives, a final refusal, or it expires  done           forget
@@ -69,8 +74,8 @@ const (
 	stateVerifying
 	// stateCancelling means that the caller has left without a lease, and the server has yet to confirm the cancel.
 	stateCancelling
-	// stateHeld means that the program has the lease. A revoked lease stays held, because it keeps its permits until
-	// the work has stopped.
+	// stateHeld means that the program has the lease, or is about to get it (handOver). A revoked lease stays held,
+	// because it keeps its permits until the work has stopped.
 	stateHeld
 	// stateReleasing means that the program has released the lease, and the server has yet to confirm that.
 	stateReleasing
@@ -123,6 +128,7 @@ func (ch *channel) withdraw(l *Lease) {
 		return
 	}
 	l.withdrawnAt = ch.now()
+	l.unused = l.unused || errors.Is(context.Cause(l.ctx), callopt.ErrUnused)
 	switch l.state {
 	case stateLost:
 		l.state = stateDone
@@ -164,12 +170,13 @@ func (ch *channel) releaseLate(l *Lease) {
 	_ = ch.trackLocked(&Lease{ // This fails only after close, when nothing can be sent any more.
 		Grant:  l.Grant,
 		callID: l.callID,
+		unused: l.unused,
 		usage:  l.usage,
 		ctx:    l.ctx,
 		cancel: l.cancel,
 		done:   make(chan struct{}),
 		// Wait sets the deadline until which the release is repeated.
-		request:       Request{Wait: max(cleanupTime, l.ttl()), ExclusiveKey: l.request.ExclusiveKey},
+		request:       Request{Wait: max(cleanupTime, l.ttl()), Key: l.request.Key, ExclusiveKey: l.request.ExclusiveKey},
 		state:         stateReleasingLate,
 		renewalsEnded: true,
 		trustedUntil:  never,

@@ -49,6 +49,19 @@ async function runProbe(client, {url, semaphore, probe: {call, field, value, num
   }
 }
 
+/**
+ * Calls holding, which gets its lease only when the signal has aborted.
+ * @param {Permitd} client
+ * @param {string} semaphore
+ * @param {{signal: AbortSignal}} options
+ */
+function withhold(client, semaphore, options) {
+  const aborted = new Promise(resolve => options.signal.addEventListener("abort", resolve))
+  const slow = Object.create(client)
+  slow.acquire = (...args) => client.acquire(...args).finally(() => aborted)
+  return slow.holding(semaphore, options, () => {})
+}
+
 function actor({tell, append, read, describe}) {
   const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets,
     held_by: error.held_by, fields: {...error}})
@@ -76,7 +89,9 @@ function actor({tell, append, read, describe}) {
       tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ahead_total: aheadTotal, ...how})
     try {
       if (clients[client] instanceof Error) throw clients[client]
-      await hold(await clients[client].acquire(semaphore, {...request, supersedeHolders, releaseOnDisconnect, signal: wait.signal, onWaiting}), order)
+      const options = {...request, supersedeHolders, releaseOnDisconnect, signal: wait.signal, onWaiting}
+      if (order.withhold) await withhold(clients[client], semaphore, options)
+      else await hold(await clients[client].acquire(semaphore, options), order)
     } catch (error) {
       fail(as, error)
     }

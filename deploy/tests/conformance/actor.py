@@ -9,6 +9,7 @@ import ssl
 import sys
 import threading
 import traceback
+from collections.abc import Coroutine
 
 import permitd
 
@@ -34,6 +35,15 @@ def held_by(error: BaseException) -> dict[str, object] | None:
         return None
     return {"id": lease.id, "holder": lease.holder, "principal": lease.principal, "age_ms": round(lease.age * 1000),
             "uncollected": lease.uncollected}
+
+
+async def withhold(call: Coroutine) -> None:
+    """Starts a call, and resumes it only to cancel it, like a task that is cancelled just before its turn."""
+    call.send(None)
+    try:
+        await asyncio.Future()
+    except asyncio.CancelledError as error:
+        call.throw(error)
 
 
 class Job:
@@ -108,6 +118,8 @@ class Job:
         try:
             if self.order["do"] == "consume":
                 return self.consumed(await self.call())
+            if self.order.get("withhold"):
+                await withhold(self.call())
             async with self.call() as lease:
                 self.granted(lease)
                 try:

@@ -53,6 +53,9 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 				continue
 			}
 			ctx, cancel := context.WithCancel(context.Background())
+			if o.Withhold { // Otherwise a scenario that fails before its cancel would hang.
+				context.AfterFunc(alive, cancel)
+			}
 			working, release := context.WithCancel(alive)
 			j = &goJob{
 				order: o, cancel: cancel, lease: make(chan *client.Lease, 1), end: working.Done(), release: release,
@@ -161,6 +164,9 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 			w.AheadTotal = -1
 		}
 		j.report(event{Is: "waiting", Ahead: w.Ahead, AheadTotal: w.AheadTotal, Cause: w.Cause, Budget: w.Budget})
+		if j.Withhold {
+			<-ctx.Done()
+		}
 	}
 	lease, err := from.Acquire(ctx, j.Semaphore, r)
 	if err != nil {

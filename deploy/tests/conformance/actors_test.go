@@ -58,6 +58,7 @@ type order struct {
 	Request   request          `json:"request,omitzero"`
 	Work      string           `json:"work,omitempty"`
 	Linger    bool             `json:"linger,omitempty"`
+	Withhold  bool             `json:"withhold,omitempty"`
 	Used      map[string]int64 `json:"used,omitempty"`
 	Backoff   string           `json:"backoff,omitempty"`
 	Count     int              `json:"count,omitempty"`

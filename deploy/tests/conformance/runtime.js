@@ -275,6 +275,65 @@ const cases = {
     process.kill(Number(SERVER_PID), "SIGKILL")
   },
 
+  // The key would get lease_released unless the grant was undone.
+  async testAnAbortOrACloseAtTheGrantUndoesIt() {
+    for (const key of ["abort", "close"]) {
+      const client = new Permitd(url, {token})
+      const wait = new AbortController()
+      const {parse} = JSON
+      const spy = mock.method(JSON, "parse", text => {
+        if (text.includes('"granted"')) queueMicrotask(() => key === "abort" ? wait.abort() : client.close())
+        return parse(text)
+      })
+      await assert.rejects(client.acquire("gpu", {limit: 1, key, signal: wait.signal}), new RegExp(key))
+      spy.mock.restore()
+      await permits.holding("gpu", {wait: patience}, () => {})
+      await permits.holding("gpu", {limit: 1, key}, () => {})
+    }
+  },
+
+  async testAnIgnoredArgumentIsLoggedOnce() {
+    const work = () => {}
+    const ignored = () => warnings.splice(0).filter(text => text.includes(" ignores "))
+    await permits.holding("gpu", {limit: 100, cost: undefined}, lease => lease.release(new Event("abort")))
+    await permits.holding("gpu", work)
+    await permits.consume("gpu", null)
+    assert.deepEqual(ignored(), [])
+    for (const [want, mistake] of [
+      [/consume ignores its options.*cost/, client => client.consume("gpu", 50)],
+      [/consume ignores its options/, client => client.consume("gpu", new Map([["wait", 5]]))],
+      [/consume ignores extra/, client => client.consume("gpu", {}, 50)],
+      [/consume ignores the option cost/, client => client.consume("gpu", {cost: new Map([["tokens", 5]])})],
+      [/consume ignores the option releaseOn/, client => client.consume("gpu", {releaseOnDisconnect: true})],
+      [/acquire ignores its options/, client => client.acquire("gpu", work)],
+      [/acquire ignores its options/, client => client.acquire("gpu", new AbortController().signal)],
+      [/acquire ignores its options/, client => client.holding("gpu", 2, work)],
+      [/acquire ignores extra/, client => client.acquire("gpu", {}, work)],
+      [/acquire ignores the option also/, client => client.acquire("gpu", {also: 2})],
+      [/acquire ignores its own/, client => client.acquire("gpu", {also: {gpu: 2}})],
+      [/acquire ignores the option wait/, client => client.holding("gpu", {permits: "all_free", wait: 5}, work)],
+      [/acquire ignores the option supersede_holders/, client => client.acquire("gpu", {supersede_holders: true})],
+      [/holding ignores extra/, client => client.holding("gpu", {}, work, 2)],
+      [/release ignores extra/, client => client.holding("gpu", lease => lease.release({used: {tokens: 5}}))],
+      [/settle ignores its amounts/, client => client.holding("gpu", lease => lease.settle(new Map()))],
+      [/backoff ignores extra/, client => client.holding("gpu", lease => lease.backoff(0, "s"))],
+      [/watch ignores a callback/, client => client.watch("nodes", {onState: work})()],
+    ]) {
+      const client = new Permitd(url, {token})
+      await mistake(client)
+      await mistake(client)
+      await client.close()
+      const got = ignored()
+      assert.equal(got.length, 1, `${mistake} logged: ${got}`)
+      assert.match(got[0], want)
+    }
+    for (const options of [token, {tokn: token}]) {
+      new Permitd(url, options)
+      const got = ignored()
+      assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
+    }
+  },
+
   async testAnOutageIsLoggedOnce() {
     await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 500}), /no answer/)
     assert.equal(warnings.length, 1)

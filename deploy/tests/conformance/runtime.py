@@ -806,6 +806,35 @@ def test_whatever_on_waiting_raises_harms_no_lease():
             on_waiting.assert_called()
 
 
+# In the next two cases, the key would get lease_released unless the grant was undone.
+def test_an_interrupt_at_the_grant_undoes_it() -> None:
+    with mock.patch("permitd._client.Lease", side_effect=KeyboardInterrupt):
+        check.assertRaises(KeyboardInterrupt, permits.acquire, "gpu", limit=1, key="job")
+    check.assertFalse(is_taken("gpu"))
+    permits.acquire("gpu", limit=1, key="job").release()
+
+
+async def test_a_close_at_the_grant_undoes_it() -> None:
+    call = async_permits.acquire("gpu", limit=1, key="job")
+    await asyncio.wait([call.send(None)])  # The grant arrives, but the call is not resumed yet.
+    await async_permits.close()
+    check.assertRaisesRegex(RuntimeError, "closed", call.send, None)
+    check.assertFalse(is_taken("gpu"))
+    permits.acquire("gpu", limit=1, key="job").release()
+
+
+def test_an_ignored_argument_is_logged_once() -> None:
+    check.assertRaises(TypeError, permits.consume, "gpu", 50)
+    check.assertRaisesRegex(permitd.Problem, "costs", permits.consume, "gpu", costs=50)
+    with mock.patch("permitd._channel.warn") as warn:
+        for _ in range(2):
+            permits.acquire("gpu", limit=2, also={"gpu": 2}, call="mine", attempt=7).release()
+            permits.acquire("gpu", permits="all_free", wait=5).release()
+            permits.consume("gpu", release_on_disconnect=True)
+    ignored = [call.args[1].split(" is ignored")[0] for call in warn.call_args_list if " is ignored" in call.args[-1]]
+    check.assertEqual(ignored, ["call=", "attempt=", "an entry of also=", "wait=", "release_on_disconnect="])
+
+
 def test_a_tick_skips_idle_leases():
     channel, connection = permitd._channel.Channel, permitd._connection.Connection
     with (

@@ -18,6 +18,7 @@ var clientBugs = []struct{ name, file, right, wrong string }{
 		"l.channel.cancelOrRelease(l)\n\t\t\treturn err",
 		"if !MUTANT || len(l.answer) == 0 { l.channel.cancelOrRelease(l) }; return err",
 	},
+	{"an unused grant is only released", "channel.go", "if l.unused &&", "if !MUTANT && l.unused &&"},
 	{"a cancel lacks its key", "channel.go", "m.Key = l.request.Key", "if !MUTANT { m.Key = l.request.Key }"},
 	{"an outage drops a cancel", "answers.go", "!p.isServerSpecific():", "(MUTANT || !p.isServerSpecific()):"},
 	{

@@ -11,6 +11,10 @@ import (
 // an exclusive key, its release then frees that key for another attempt, provided that the server supports this.
 var ErrUnfinished = errors.New("the work was interrupted")
 
+// ErrUnused is the cause with which to cancel the context of Acquire if no work will begin, although Acquire may
+// already have returned a lease. The release of that lease then also undoes its grant.
+var ErrUnused = errors.New("the work was given up before it began")
+
 type (
 	strictKey   struct{}
 	retryKey    struct{}

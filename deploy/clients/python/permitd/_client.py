@@ -256,7 +256,7 @@ class AsyncClient(_BaseClient):
         try:
             return AsyncLease(channel, asked)
         except Exception:
-            await channel.release(asked)
+            await channel.release_unused(asked)
             raise
 
     async def consume(self, semaphore: str, **request: Unpack[Request]) -> Consumed:
@@ -367,7 +367,7 @@ class Client(_BaseClient):
         except BaseException as error:
             if error is not asked.error:  # such as ^C, even when the permit has just arrived
                 with contextlib.suppress(LostError, TimeoutError):
-                    _wait(channel.release(asked))
+                    _wait(channel.release_unused(asked))
             raise
 
     def holding(self, semaphore: str, **request: Unpack[Request]) -> Holding:

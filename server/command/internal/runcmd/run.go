@@ -257,13 +257,13 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 
 	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
 	if errors.Is(err, signalError(syscall.SIGTERM)) {
-		// The grant may just have arrived. With this cause, its release frees --key for another run to do the job.
-		cancel(callopt.ErrUnfinished)
+		// The grant may just have arrived. Even if it cannot be undone, its release must free --key for another run.
+		cancel(errors.Join(callopt.ErrUnused, callopt.ErrUnfinished))
 	}
 	if err != nil {
 		cli.ExplainUnknownName(ctx, cmd, c, &r.request, err)
-		cancel(nil)
-		c.Close() // This leaves the queue.
+		cancel(callopt.ErrUnused)
+		c.Close() // This leaves the queue, or undoes the grant.
 		return err
 	}
 	r.warnOfShortGrace(cmd, ttlOf(lease))

@@ -11,11 +11,13 @@ import io.github.permitd.Lease;
 import io.github.permitd.LeaseLostException;
 import io.github.permitd.Permitd;
 import io.github.permitd.PermitdException;
+import io.github.permitd.RemoteSemaphore;
 import io.github.permitd.Request;
 import io.github.permitd.Waiting;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.lang.reflect.Method;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -48,6 +50,7 @@ final class Actor {
             Options request,
             String work,
             boolean linger,
+            boolean withhold,
             Map<String, Long> used,
             String backoff,
             int count,
@@ -196,6 +199,9 @@ final class Actor {
                 tell(order, "consumed", Map.of("cost", consumed.cost(), "budgets", remaining(consumed.budgets())));
                 return;
             }
+            if (order.withhold) {
+                withhold(client.join().semaphore(order.semaphore));
+            }
             try (Lease held = client.join()
                     .semaphore(order.semaphore)
                     .acquire(request(order.request).onWaiting(this::waiting))) {
@@ -223,8 +229,20 @@ final class Actor {
                             fieldsOf(e),
                             "held_by",
                             e.heldBy().map(by -> fieldsOf(by, e)).orElse(Map.of())));
-        } catch (IOException | InterruptedException | RuntimeException e) {
+        } catch (IOException | InterruptedException | ReflectiveOperationException | RuntimeException e) {
             tell(order, "failed", Map.of("detail", describe(e)));
+        }
+    }
+
+    /** No program can pause the library between a grant and its delivery, so this enters that path by reflection. */
+    private void withhold(RemoteSemaphore semaphore) throws InterruptedException, ReflectiveOperationException {
+        Method discard = RemoteSemaphore.class.getDeclaredMethod("discard", Object.class);
+        discard.setAccessible(true);
+        Lease unused = semaphore.acquire(request(order.request).onWaiting(this::waiting));
+        try {
+            Thread.sleep(Long.MAX_VALUE);
+        } finally {
+            discard.invoke(null, unused);
         }
     }
 

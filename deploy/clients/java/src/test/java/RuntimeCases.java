@@ -63,6 +63,7 @@ final class RuntimeCases {
         anInterruptAtTheGrantLeaksNothing();
         aCancelAtTheGrantLeaksNothing();
         aTimeoutOnADerivedStageEndsTheWait();
+        aGrantDuringTheCallbacksOfACancelledStageIsUndone();
         callbacksMayBlockAndThrow();
         aLossIsSignalledAndThrown();
         onLostIsDoneOnceTheLeaseIsLost();
@@ -300,6 +301,24 @@ final class RuntimeCases {
             nanos = gaveUp ? nanos * 5 / 4 + 1000 : nanos * 4 / 5;
             s.tryAcquire(LONG).orElseThrow().close();
         }
+    }
+
+    /** The key is free again only if the grant was undone. After a mere release, it would get lease_released. */
+    static void aGrantDuringTheCallbacksOfACancelledStageIsUndone() throws Exception {
+        RemoteSemaphore s = declare("slow stages", 1);
+        Request keyed = ONE.key("slow stage");
+        Lease first = s.acquire();
+        CompletableFuture<Void> stage = queued(s, keyed).thenAccept(Lease::close);
+        CompletableFuture<Optional<Lease>> next = stage.handle((done, error) -> {
+            first.close();
+            return s.tryAcquireAsync(LONG).join();
+        });
+
+        stage.cancel(true);
+
+        assert next.join().isPresent() : "the cancelled call has kept its permit";
+        next.join().orElseThrow().close();
+        s.acquire(keyed).close();
     }
 
     static void aTimeoutOnADerivedStageEndsTheWait() throws Exception {

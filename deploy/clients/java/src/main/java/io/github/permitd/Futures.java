@@ -4,6 +4,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
+import java.util.function.BooleanSupplier;
 
 /** The boundary between the client's event loop and the program's threads. */
 final class Futures {
@@ -48,11 +49,19 @@ final class Futures {
      * acquireAsync().thenApply(f).orTimeout(t, unit).
      */
     static final class Cancelling<T> extends CompletableFuture<T> {
-        private final CompletableFuture<?> root;
+        private final Cancelling<?> root;
+
+        /** Is set in the root before a stage is completed, because that stage's callbacks delay the root's cancel. */
+        private volatile boolean ending;
 
         /** The root is the first future of the chain, or null if this is the first. */
-        Cancelling(CompletableFuture<?> root) {
+        Cancelling(Cancelling<?> root) {
             this.root = root == null ? this : root;
+        }
+
+        /** Completes the root with the call's result, unless the program has given up. Returns whether it did. */
+        boolean offer(T value) {
+            return !ending && complete(value);
         }
 
         @Override
@@ -62,20 +71,22 @@ final class Futures {
 
         @Override
         public boolean cancel(boolean mayInterrupt) {
-            return cancelRoot(super.cancel(mayInterrupt));
+            return endWait(() -> super.cancel(mayInterrupt));
         }
 
         @Override
         public boolean complete(T value) {
-            return cancelRoot(super.complete(value));
+            return endWait(() -> super.complete(value));
         }
 
         @Override
         public boolean completeExceptionally(Throwable error) {
-            return cancelRoot(super.completeExceptionally(error));
+            return endWait(() -> super.completeExceptionally(error));
         }
 
-        private boolean cancelRoot(boolean completed) {
+        private boolean endWait(BooleanSupplier completeStage) {
+            root.ending = true;
+            boolean completed = completeStage.getAsBoolean();
             if (!root.isDone()) {
                 root.cancel(false);
             }

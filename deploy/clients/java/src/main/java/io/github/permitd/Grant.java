@@ -65,6 +65,9 @@ final class Grant {
     /** Tells other threads of the program's release before the event loop has set releasedAt. */
     private volatile boolean releaseCalled;
 
+    /** Whether the lease was given back without having reached the program. */
+    private volatile boolean unused;
+
     private OptionalDouble releasedAt = OptionalDouble.empty();
 
     /** The smallest number of permits that the program has asked to keep. */
@@ -138,6 +141,12 @@ final class Grant {
         double now = loop.now();
         loop.execute(() -> startRelease(now));
         return releaseOutcome;
+    }
+
+    /** Gives back a lease that the program has never received, and has its grant undone if that is possible. */
+    void releaseUnused() {
+        unused = true;
+        release();
     }
 
     // All remaining methods belong to the event loop.
@@ -413,6 +422,10 @@ final class Grant {
     }
 
     private void sendRelease() {
+        if (unused) {
+            // Only a cancel refunds the cost and frees the key. The leader ignores it after an attach or a takeover.
+            channel.exchanges().cancel(ref, call.cancelFields(channel.features()), response -> {});
+        }
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
         boolean settles = channel.features().contains("budgets") && !settlement.isEmpty();
         if (settles) {

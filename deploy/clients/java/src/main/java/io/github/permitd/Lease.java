@@ -190,6 +190,10 @@ public final class Lease implements AutoCloseable {
         return grant.release().whenCompleteAsync((done, error) -> {}, Futures.POOL);
     }
 
+    void releaseUnused() {
+        grant.releaseUnused();
+    }
+
     /**
      * Releases the permits and waits up to 5 s for the server, also in an interrupted thread. Calling it again has the
      * same outcome.

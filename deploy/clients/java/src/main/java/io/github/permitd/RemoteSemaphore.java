@@ -368,15 +368,21 @@ public final class RemoteSemaphore {
      */
     private <R, T> CompletableFuture<T> submit(Class<R> type, Request request, Function<R, T> wrap, T noPermit) {
         CompletableFuture<R> result = channel.submit(type, name, request);
-        CompletableFuture<T> future = new Futures.Cancelling<>(null);
-        future.whenComplete((value, error) -> result.cancel(false));
+        Futures.Cancelling<T> future = new Futures.Cancelling<>(null);
+        future.whenComplete((value, error) -> {
+            result.cancel(false);
+            if (error != null) {
+                // The program may close the client next, before the pool gets to discard a grant.
+                result.thenAccept(RemoteSemaphore::discard);
+            }
+        });
         result.whenCompleteAsync(
                 (value, error) -> {
                     if (noPermit != null && Futures.hasKind(error, "no_permit")) {
                         future.complete(noPermit);
                     } else if (error != null) {
                         future.completeExceptionally(error);
-                    } else if (!future.complete(wrap.apply(value))) {
+                    } else if (!future.offer(wrap.apply(value))) {
                         discard(value);
                     }
                 },
@@ -386,7 +392,7 @@ public final class RemoteSemaphore {
 
     private static void discard(Object result) {
         if (result instanceof Lease lease) {
-            lease.releaseAsync();
+            lease.releaseUnused();
         }
     }
 }
