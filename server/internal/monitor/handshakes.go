@@ -3,7 +3,7 @@ package monitor
 import "github.com/prometheus/client_golang/prometheus"
 
 var handshakesTotal = desc("handshakes_total",
-	"Clients' handshakes of TLS, or of WebSockets without TLS, by outcome: computed, or abandoned if the client had left before its turn.",
+	"Clients' handshakes of TLS, or of WebSockets without TLS, by outcome: computed, or abandoned if the client had already left.",
 	"outcome")
 
 // Handshakes returns the collector of permitd_handshakes_total, which calls counts at each scrape.
