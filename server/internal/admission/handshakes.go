@@ -28,6 +28,9 @@ const (
 	// workMin is the least time that is planned for a handshake. Otherwise a series of cheap handshakes, such as refused
 	// ones, would admit thousands of costly ones together.
 	workMin = time.Millisecond
+	// workMax is about the longest that Go lets a goroutine run in one round. A handshake that seems to take longer was
+	// preempted, so its time includes the callers' work.
+	workMax = 20 * time.Millisecond
 	// averagedTurns is about how many turns make up a moving average.
 	averagedTurns = 8
 )
@@ -80,7 +83,7 @@ func (q *handshakeQueue) finish(round, work time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.round += (round - q.round) / averagedTurns
-	q.work += (work - q.work) / averagedTurns
+	q.work += (min(work, workMax) - q.work) / averagedTurns
 	q.pass()
 }
 

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"net"
 	"runtime"
 	"slices"
 	"testing"
@@ -92,5 +93,45 @@ func TestHandshakesGetHalfOfABusyServersTime(t *testing.T) {
 				t.Errorf("got %d turns after the callers had stopped, want %d", idle, c.wantIdle)
 			}
 		})
+	}
+}
+
+func TestPreemptedHandshakesKeepTheirPart(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	const round = 210 * time.Millisecond
+	var q handshakeQueue
+
+	for range 100 {
+		q.take()
+		q.finish(round, 25*time.Millisecond+round)
+	}
+
+	if got, want := q.turnsAllowed(), 5; got != want {
+		t.Errorf("got %d turns, want %d, which run for up to 20 ms each in half of a round", got, want)
+	}
+}
+
+// A yield takes no virtual time, so this test has a real clock. A slow machine only makes the times longer.
+func TestATurnMeasuresItsWaitAndItsWork(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	compute := func() {
+		for began := time.Now(); time.Since(began) < time.Millisecond; {
+			// Unlike a sleep, this loop keeps the thread.
+		}
+	}
+	near, _ := net.Pipe()
+	c := Uncounted(near)
+
+	for range 40 {
+		go compute()
+		_, err := c.beginTurn()
+		testenv.NoError(t, err)
+		compute()
+		c.endTurn()
+	}
+
+	const least = 100 * time.Microsecond
+	if q := &c.gate.handshakes; q.round < least || q.work < least {
+		t.Errorf("got a round of %v and work of %v, want at least %v for each", q.round, q.work, least)
 	}
 }
