@@ -478,6 +478,7 @@ func (l *link) replicate(ctx context.Context, conn Conn) error {
 		l.oversized.noteFailure(first, l.writeBytesMax(conn))
 		return err
 	}
+	l.oversized.noteSuccess(first, limit)
 	l.acknowledge(reign, p, last)
 	return nil
 }
@@ -517,6 +518,7 @@ func (l *link) reload(ctx context.Context, conn Conn, reign *Reign, p Promise, e
 	if err != nil {
 		return err
 	}
+	l.oversized = oversizedWrites{}
 	r.mu.Lock()
 	l.loading = false
 	l.ballot.intact = true

@@ -242,7 +242,7 @@ var (
 	decisionTests = mutation.Suite{Dir: "./internal/election"}
 	// These tests have a real clock, and one may wait for testenv.Patience before it fails.
 	redisTests = mutation.Suite{
-		Dir: "../redisnode", Run: "Primary|OlderBatch|InfoLacks|ForeignKey|RepairedNode", Timeout: 5 * time.Minute,
+		Dir: "../redisnode", Run: "Primary|OlderBatch|InfoLacks|ForeignKey|RepairedNode|AnotherRun", Timeout: 5 * time.Minute,
 	}
 )
 

@@ -27,8 +27,16 @@ func (o *oversizedWrites) noteFailure(b batch, limit int) {
 	}
 }
 
+// noteSuccess forgets the failures if b has arrived although it exceeded limit.
+func (o *oversizedWrites) noteSuccess(b batch, limit int) {
+	if o.failures > 0 && b.isOversized(limit) { // rule: an oversized batch that arrives clears the failures
+		*o = oversizedWrites{}
+	}
+}
+
 // needsReloadFor reports whether a reload must replace the write of next, which is the first batch that the node lacks.
-// It forgets the failures once their batch has arrived, or the limit has ended. The caller must hold Replica.mu.
+// It forgets the failures if their batch has arrived after all, or the limit has ended. The caller must hold
+// Replica.mu.
 func (l *link) needsReloadFor(next batch, limit int) bool {
 	if l.oversized.failures == 0 {
 		return false

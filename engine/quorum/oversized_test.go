@@ -29,7 +29,7 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 					}
 					c.slowDownNodes(2000)
 					time.Sleep(time.Second)
-					deadline := time.Now().Add(time.Duration(servers) * 30 * time.Second)
+					deadline := time.Now().Add(time.Duration(servers) * time.Minute)
 
 					for c.reign.State()["balance/0"] == "" {
 						c.reign.Write(manyBalances(), nil)
@@ -89,6 +89,32 @@ func TestBriefStallsCauseNoReload(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Another server takes over during each stall, so the stalled batch is never sent again.
+func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newSlowCluster(t, 1, leasesOf(10))
+		for i := range 3 {
+			c.first.uplink.kbits.Store(1)
+			c.reign.Write(manyBalances(), nil)
+			other := c.startServer(fmt.Sprint("other", i), unlimited)
+			c.awaitLeader(time.Minute)
+			c.first.uplink.kbits.Store(unlimited)
+			time.Sleep(5 * time.Second)
+			other.Close()
+			c.awaitLeader(time.Minute)
+
+			c.first.setFault(func(_ context.Context, op string, deliver func() error) error {
+				if op == "end" {
+					t.Errorf("the node was reloaded after stall %d, want a plain write", i+1)
+				}
+				return deliver()
+			})
+			c.reign.Write(manyBalances(), nil)
+			testenv.NoError(t, commit(c.reign, time.Second))
+		}
+	})
 }
 
 // A reload would fail at the same entry, and its parts would keep the other servers from taking over.

@@ -67,6 +67,7 @@ type conn struct {
 
 	runID           string // runID is the server's run_id.
 	incarnationID   string // incarnationID changes when the server restarts or has been a Redis replica.
+	initialVote     string // initialVote is the field .promised as the connection began.
 	durable         bool   // durable says that every write is on disk before it is answered.
 	replicated      bool   // replicated says that the server shows a sign of replication.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
@@ -125,7 +126,8 @@ func (c *conn) prepare(ctx context.Context) error {
 	if err := promised.Err(); err != nil && !errors.Is(err, redis.Nil) {
 		return explain(err)
 	}
-	_, _, storedIncarnation := cutPromised(promised.Val())
+	c.initialVote = promised.Val()
+	_, _, storedIncarnation := cutPromised(c.initialVote)
 	c.runID = s.info["run_id"]
 	c.limits = c.node.limitsOf(c.runID)
 	c.incarnationID = s.incarnationID(storedIncarnation)
@@ -212,11 +214,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		c.node.mayMove.Store(true)
 	}
 	reply := parsePromiseReply(values)
-	// Connections that were made before and after Redis's first replica connected have different IDs for the same
-	// incarnation. As in prepare, the ID in the vote wins. Otherwise this connection would treat the node as out.
-	_, _, voted := cutPromised(reply.promised)
-	if voted != c.incarnationID && s.incarnationID(voted) == voted { // rule: all connections adopt the ID in the vote
-		c.incarnationID = voted
+	if c.adoptIncarnation(s, reply.promised) { // rule: all connections adopt the ID in a new vote
 		return c.Record(ctx)
 	}
 	record := c.decodeRecord(reply)
@@ -227,6 +225,22 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		}
 	}
 	return c.distrustIfOutdated(ctx, record, newestSeen)
+}
+
+// adoptIncarnation takes over the ID in the stored vote if that names the present incarnation, and reports whether the
+// ID has changed. Connections from before and after Redis's first replica connected begin with different IDs. Each
+// would treat the node as out once the other has got a vote.
+func (c *conn) adoptIncarnation(s serverInfo, vote string) bool {
+	// prepare has judged this vote, and Redis may since have forgotten that it was a replica.
+	if vote == c.initialVote { // rule: a vote from before a rollback stays distrusted
+		return false
+	}
+	_, _, voted := cutPromised(vote)
+	if voted == c.incarnationID || s.incarnationID(voted) != voted {
+		return false
+	}
+	c.incarnationID = voted
+	return true
 }
 
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {

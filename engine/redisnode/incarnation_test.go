@@ -14,7 +14,7 @@ import (
 
 // startPrimary starts a Redis that sends its data to a new replica immediately.
 func startPrimary(t *testing.T) *redistest.Server {
-	return redistest.Start(t, "--repl-diskless-sync", "no")
+	return redistest.Start(t, "--repl-diskless-sync", "no", "--enable-debug-command", "yes")
 }
 
 // replicate makes follower a Redis replica of primary, and waits until it has the data.
@@ -35,11 +35,18 @@ func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	replicate(server, backup)
 	server.Do("REPLICAOF", "NO", "ONE")
 
-	if got := mustRecord(t, connect(t, nodeAt(t, server.Addr))); got.Remembers || got.Last != last {
+	fresh := connect(t, nodeAt(t, server.Addr))
+	if got := mustRecord(t, fresh); got.Remembers || got.Last != last {
 		t.Errorf("a new server got %+v, want a node that is out, and back at the batch %v", got, last)
 	}
 	if got, err := conn.Record(t.Context()); err == nil {
 		t.Errorf("the old connection got %+v, want an error", got)
+	}
+
+	server.Do("DEBUG", "CHANGE-REPL-ID") // As when its backlog expires, Redis forgets that it was a replica.
+
+	if mustRecord(t, fresh).Remembers {
+		t.Error("the node became intact without a repair, want it to stay out")
 	}
 }
 

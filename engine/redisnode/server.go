@@ -145,7 +145,8 @@ func (s serverInfo) replicated() bool {
 // for an hour after that.
 func (s serverInfo) hadReplicas() bool { return s.replicated() || s.info["repl_backlog_active"] == "1" }
 
-// wasReplica reports whether the server was a replica of another since it was started.
+// wasReplica reports whether the server was a replica of another since it was started. Redis forgets that when it
+// frees its backlog, by default after an hour without replicas.
 func (s serverInfo) wasReplica() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
 
 // incarnationID returns an ID that changes whenever the server may have got other data: when it restarts or has been a
