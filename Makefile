@@ -15,6 +15,9 @@ BENCHTIME   ?= 10s
 CHAOSTIME   ?= 2m
 SCENETIME   ?= 2m
 
+# The compiler is faster if it collects garbage less often. The limit keeps its peak memory as low as with Go's defaults.
+BUILD_ENV   := $(if $(GOGC),,GOGC=400 GOMEMLIMIT=$(or $(GOMEMLIMIT),1400MiB))
+
 help: ## this list
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  make \1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "%-22s %s\n", $$1, $$2 }'
 
@@ -22,7 +25,7 @@ help: ## this list
 # owns, which git refuses to read.
 .run/permitd:
 	@[ "$$($(GO) list -f '{{.Stale}}' ./server/command)" = false ] || echo "Compiling permitd. The first time, that takes a few minutes."
-	$(GO) build -buildvcs=false -o .run/permitd .
+	$(BUILD_ENV) $(GO) build -buildvcs=false -o .run/permitd .
 
 run: .run/permitd ## serve on 127.0.0.1:7707 from ./permitd-data
 	.run/permitd
@@ -35,7 +38,7 @@ cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE
 	cd deploy/tests/check && $(GO) run . $(PROFILE)
 
 build: ## build ./permitd
-	CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
+	$(BUILD_ENV) CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
 
 test: ## the tests of the Go program; installs Redis. TESTFLAGS go to go test
 	@.ci/test.sh core $(TESTFLAGS)
