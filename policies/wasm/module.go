@@ -258,9 +258,12 @@ func checkHeader(binary []byte) *Refusal {
 		return &Refusal{Stage: StageHeader, Got: "a component", Want: "a core module", Hint: hint}
 	case len(binary) == 0:
 		return &Refusal{Stage: StageHeader, Got: "nothing", Want: "a WebAssembly module", Hint: "is the file empty?"}
+	case !bytes.HasPrefix(binary, []byte("\x00asm")):
+		hint := "upload the .wasm file itself, not its source, its text form or an archive"
+		return &Refusal{Stage: StageHeader, Got: "another kind of file", Want: "a WebAssembly module", Hint: hint}
 	}
 	got := fmt.Sprintf("%x", binary[:min(len(binary), headerSize)])
-	hint := "upload the .wasm file itself, not its text form and not an archive"
+	hint := "the module is cut off, or has an unknown version of the format"
 	return &Refusal{Stage: StageHeader, Got: got, Want: fmt.Sprintf("%x", core), Hint: hint}
 }
 

@@ -67,7 +67,8 @@ func TestWhatIsRefusedIsRefusedAtItsStage(t *testing.T) {
 		got    string // Refusal.Got must contain this text.
 	}{
 		{"nothing", nil, StageHeader, "nothing"},
-		{"text", []byte("(module)"), StageHeader, "286d6f64"},
+		{"text", []byte("(module)"), StageHeader, "another kind of file"},
+		{"a later format", []byte("\x00asm\x02\x00\x00\x00"), StageHeader, "0061736d02"},
 		{"a component", []byte("\x00asm\x0d\x00\x01\x00"), StageHeader, "a component"},
 		{"too large", make([]byte, SizeMax+1), StageLimits, "8388609 bytes"},
 		{"a section that goes on after the end", file([]byte{1, 100}), StageSections, "100 bytes"},

@@ -107,7 +107,13 @@ function Trial({policy, versions, start}) {
     const question = {...start, holder, config, cost: Object.fromEntries(parsePairs(cost).map(([budget, n]) => [budget, Number(n)]))}
     if (Object.values(question.cost).some(Number.isNaN)) return setAnswers({Cost: "Write it as BUDGET=NUMBER, such as tokens=800."})
     // Logged values can contain spaces and commas, so they are parsed only after an edit. An input drops line breaks.
-    if (attributes !== formatPairs(start.attributes).replace(/[\r\n]/g, "")) question.attributes = Object.fromEntries(parsePairs(attributes))
+    if (attributes !== formatPairs(start.attributes).replace(/[\r\n]/g, "")) {
+      const pairs = parsePairs(attributes)
+      if (pairs.some(([key, value]) => value === undefined || key.startsWith("{"))) {
+        return setAnswers({Attributes: "Write them as KEY=VALUE, such as tier=gold rows=5."})
+      }
+      question.attributes = Object.fromEntries(pairs)
+    }
     for (const [name, text] of Object.entries(numbers)) question[name] = text ? Number(text) : undefined
     setAnswers(Object.fromEntries(await Promise.all([...new Set([start.version ?? versions[0], ...versions])].map(async version => {
       const answer = api("POST", at("policies", policy.name, "/evaluate"), {...question, version})

@@ -293,13 +293,16 @@ function newDefinition({rate, ...fields}) {
   return isLimited ? d : {...d, limit: 1}
 }
 
-export const create = () => ask({
+export const create = () => createThen(made => location.hash = toSemaphore(made.name))
+
+/** @param {(made: any) => void} next gets the new semaphore */
+export const createThen = next => ask({
   title: "New semaphore",
   body: html`<${Field} name="name" label="Name" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the semaphore",
   run: async ({name, ...fields}) => {
     const made = await save({name}, "PUT", newDefinition(fields))
-    location.hash = toSemaphore(name)
+    next(made)
     return made
   },
 })

@@ -1,16 +1,15 @@
 // Policies: upload, try, shadow, enforce, roll back. Versions are named by the first letters of their SHA-256.
 import {signal} from "@preact/signals"
 import {useState} from "preact/hooks"
+import {askToBind, askToEditBinding, askToShadow} from "./bind.js"
 import {Bindings, countColumns, countsOf, describeUse} from "./bindings.js"
-import {Configuration, Decisions, pathOf, short, verdict} from "./decisions.js"
+import {Decisions, short, verdict} from "./decisions.js"
 import {api, at, may, useTopic} from "./live.js"
-import {Detaches} from "./operate.js"
 import {
-  askToActivate, askToEnforce, askToRollBack, askToRollBackAll, change, Choice, decidesAlike, earlierVersions,
-  isolations, isRollback, newestFirst, NoChange, onFault, title, usersOf, versionText,
+  askToActivate, askToEnforce, askToRollBack, askToRollBackAll, change, earlierVersions, isRollback, newestFirst,
+  title, usersOf,
 } from "./rollout.js"
 import {link, route} from "./route.js"
-import {bindingOf, isList, policyNames, stepFor, stepsOf} from "./steps.js"
 import {Table} from "./table.js"
 import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
 
@@ -89,7 +88,7 @@ function PolicyPage({policy, policies, semaphores}) {
       <div>${may("operate") && !policy.builtin && html`<${Upload} into=${policy.name} policies=${policies} semaphores=${semaphores} />`}</div>
     </div>
     ${policy.used_by.length > 0 && html`<${Bindings} key=${policy.name} policy=${policy} semaphores=${semaphores}
-      actionsOf=${user => html`<${BindingActions} policy=${policy} user=${user} semaphores=${semaphores} />`} />`}
+      actionsOf=${user => html`<${BindingActions} policy=${policy} user=${user} />`} />`}
     <div class="policy-page">
       ${may("operate") && html`<${Decisions} policy=${policy}
         versions=${[...bound.map(r => r.sha256), policy.versions[0].sha256, policy.versions.at(-1).sha256]} />`}
@@ -117,8 +116,8 @@ function Builtins({policies, semaphores}) {
       <pre class="mono" title="An example of its configuration">${p.builtin.config}</pre>
       ${may("operate") && html`<span class="actions">
         <button class="small" aria-label="Try ${p.name}" onClick=${() => showTrial(p.name)}>Try</button>
-        <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToBind("shadow", p, "", semaphores)}>Shadow…</button>
-        <button class="small" aria-label="Bind ${p.name}" onClick=${() => askToBind("policy", p, "", semaphores)}>Bind…</button>
+        <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToShadow(p, "", semaphores)}>Shadow…</button>
+        <button class="small" aria-label="Bind ${p.name}" onClick=${() => askToBind(p, "", semaphores)}>Bind…</button>
       </span>`}</li>`)}</ul>
   </section>`
 }
@@ -129,88 +128,6 @@ function showTrial(name) {
   if (route.value.name === name) return scroll()
   addEventListener("hashchange", scroll, {once: true})
   location.hash = link("policies", name)
-}
-
-// askToBind lets a version work on a semaphore or a template: as its shadow, which decides nothing, or as its policy. The dialog shows every
-// field that it writes, and fills them only from the chosen semaphore. With only, an item of used_by, it edits that binding.
-// It reads everything anew, because a page that is behind would make it write old settings back.
-async function askToBind(as, shownPolicy, sha256, semaphores, only) {
-  const shadow = as === "shadow"
-  const policy = await api("GET", at("policies", shownPolicy.name)).catch(() => shownPolicy)
-  const {items: templates} = await api("GET", "templates?count=1000").catch(() => ({items: []})) // binding says what is wrong
-  const readSemaphores = () => api("GET", "semaphores?count=1000").then(list => list.items, () => [...semaphores.values()])
-  const targets = only ? [{...only, definition: (await api("GET", pathOf(only))).definition}] : [
-    ...templates.map(({pattern, definition}) => ({semaphore: pattern, template: true, definition})),
-    ...(await readSemaphores()).map(({name, definition, status}) => ({semaphore: name, follows: status.template, definition})),
-  ]
-  const find = text => targets.find(t => title(t) === text)
-  const active = policy.versions[0].sha256
-  const pinned = only ? bindingOf(targets[0].definition, only)?.version ?? "" : sha256 === active ? "" : sha256
-  const pins = only ? policy.versions.map(v => pinned && v.sha256.startsWith(pinned) ? pinned : v.sha256) : [pinned || active]
-  const versions = Object.fromEntries(["", ...pins].map(pin => [pin, versionText(pin)]))
-  // A shadow or a pin is usually meant for where the policy decides already. For a new binding, any guess is a risk.
-  const preselected = only ?? ((shadow || pinned) && policy.used_by.find(user => !user.shadow))
-  const Settings = ({chosen}) => {
-    const {definition, follows} = find(chosen)
-    const present = only ? bindingOf(definition, only) : stepFor(definition[as], policy.name)
-    const own = [present, ...stepsOf(definition.policy), definition.shadow].find(binding => binding?.name === policy.name)
-    const places = shadow ? undefined : placesFor(policy.name, definition.policy)
-    const [adds, setAdds] = useState(false)
-    const {on_fault, timeout, isolation} = (adds ? own : present ?? own) ?? {}
-    const [edited, setEdited] = useState()
-    const config = (own ?? policy.builtin)?.config
-    const next = edited ?? {version: pinned, config, on_fault, timeout, isolation}
-    return html`
-      ${places && html`<div onChange=${e => setAdds(e.target.value !== "")}>
-        <${Choice} name="step" label=${isList(definition.policy) ? "Its place in the list" : "It has a policy already"} options=${places} /></div>`}
-      <div onInput=${e => setEdited(Object.fromEntries(new FormData(e.target.form)))}>
-        <${Configuration} value=${config} />
-        <div class="fields" key=${[on_fault, timeout, isolation].join()}>
-          ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${pinned} options=${versions} />`}
-          <${Choice} name="on_fault" label=${shadow ? "If it fails, once enforced" : "If the policy fails"} value=${on_fault} options=${onFault} />
-          <${Field} name="timeout" label="Timeout" placeholder="50ms" defaultValue=${timeout} />
-          <${Choice} name="isolation" label="Isolation" value=${isolation} options=${isolations} />
-        </div></div>
-      ${present && !only && !adds && html`<p>This replaces the ${isList(definition[as]) ? "step" : as} ${present.name} of ${chosen}.</p>`}
-      <div aria-live="polite">${decidesAlike(policy, stepFor(definition.policy, policy.name), next) && html`<${NoChange}>
-        The same version already decides on ${chosen}, with the same settings. Choose another version, or change a setting.<//>`}</div>
-      <${Detaches} template=${follows} />`
-  }
-  const Body = () => {
-    const [chosen, choose] = useState(preselected && find(title(preselected)) ? title(preselected) : "")
-    return html`
-      <p>${shadow ? "It is asked about each request and decides nothing. You see here what it would have decided differently."
-        : "It decides what new requests weigh. Leases keep the weight they have."}</p>
-      <label class="field"><span>Semaphore</span>
-        <select name="target" required value=${chosen} onChange=${event => choose(event.target.value)}>
-          ${!only && html`<option value="" disabled>Choose a semaphore or a template</option>`}
-          ${targets.map(title).map(text => html`<option value=${text}>${text}</option>`)}</select></label>
-      ${chosen && html`<${Settings} key=${chosen} chosen=${chosen} />`}`
-  }
-  const bind = pinned ? "Pin" : "Bind"
-  const verb = only ? "Save the binding"
-    : shadow ? "Run the shadow" : `${bind} the ${policy.builtin ? "policy" : "version"}`
-  ask({
-    title: only ? `${policy.name} on ${title(only)}`
-      : shadow ? `Run ${policy.name} ${short(sha256)} as a shadow` : `${bind} ${policy.name} ${short(sha256)}`,
-    verb: targets.length > 0 && verb,
-    body: targets.length === 0 ? html`<p>There is no semaphore yet that could have a policy.</p>` : Body,
-    run: ({target, version = "", timeout, step, ...fields}) => change(find(target), {[as]: {
-      name: policy.name, version, timeout: timeout || null, ...fields,
-      step: step || (isList(find(target).definition[as]) ? "same" : undefined),
-    }}),
-  })
-}
-
-/**
- * Returns the texts for the values of the field step, with the default first, or nothing if there is no choice.
- * @param {string} name of the policy to bind
- * @param {import("./steps.js").Binding} [bound] the present policy or list
- */
-function placesFor(name, bound) {
-  if (!bound || stepsOf(bound).some(step => step.name === name)) return undefined
-  const names = policyNames(bound)
-  return {...!isList(bound) && {"": `Replace ${names}`}, last: `Add this one after ${names}`, first: `Add this one before ${names}`}
 }
 
 /**
@@ -225,20 +142,20 @@ const askToUnbind = (policy, user) => ask({
   run: () => change(user, {[user.shadow ? "shadow" : "policy"]: user.step ? {name: policy.name, step: "remove"} : null}),
 })
 
-/** @param {{policy: any, user: import("./rollout.js").User, semaphores: Map<string, any>}} props */
-function BindingActions({policy, user, semaphores}) {
+/** @param {{policy: any, user: import("./rollout.js").User}} props */
+function BindingActions({policy, user}) {
   const button = (/** @type {string} */ text, /** @type {() => unknown} */ act) =>
     html`<button class="small quiet" onClick=${act}>${text}</button>`
   return html`
     ${user.shadow ? button("Enforce…", () => askToEnforce(policy, user))
       : earlierVersions(policy, user.version).length > 0 && button("Roll back…", () => askToRollBack(policy, user))}
-    ${button("Settings…", () => askToBind(user.shadow ? "shadow" : "policy", policy, "", semaphores, user))}
+    ${button("Settings…", () => askToEditBinding(policy, user))}
     ${button("Unbind…", () => askToUnbind(policy, user))}`
 }
 
 const differences = {
-  weight: "Weighs otherwise", deny: "Refused, was allowed", allow: "Allowed, was refused", fail: "Fails", priority: "Other priority", ttl: "Other TTL",
-  cost: "Other cost",
+  weight: "Different weight", deny: "Refused, was allowed", allow: "Allowed, was refused", fail: "Fails",
+  priority: "Different priority", ttl: "Different TTL", cost: "Different cost",
 }
 
 const differencesAtFirst = 5
@@ -312,8 +229,8 @@ function Versions({policy, semaphores}) {
       ${may("operate") && html`<span class="actions">
         ${isRollback(policy, v) ? html`<button class="small" onClick=${() => askToRollBackAll(policy.name, v)}>Roll back to it…</button>`
           : i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>Activate…</button>`}
-        <button class="small" onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
-        <button class="small" onClick=${() => askToBind("policy", policy, v.sha256, semaphores)}>
+        <button class="small" onClick=${() => askToShadow(policy, v.sha256, semaphores)}>Shadow…</button>
+        <button class="small" onClick=${() => askToBind(policy, v.sha256, semaphores)}>
           ${i > 0 ? "Pin…" : "Bind…"}</button>
       </span>`}</li>`)}</ul>
   </section>`
@@ -364,7 +281,7 @@ function Upload({into, policies, semaphores}) {
     if (event.type === "drop") take(event.dataTransfer.files)
   }
   return html`<section>
-    <div class="head"><h2>${into ? "Upload a version" : "Upload"}</h2><p>${into ? "It is stored as inactive" : "Uploading never binds"}</p></div>
+    <div class="head"><h2>${into ? "Upload another version" : "Upload"}</h2><p>${into ? "The active version stays active" : "Uploading never binds"}</p></div>
     <div class="drop ${over ? "over-it" : ""}" onDragOver=${drag} onDragLeave=${drag} onDrop=${drag}>
       <p>${chosen ? html`<b>${chosen.name}</b> is ready to upload` : "Drop a .wasm file here, or"}</p>
       <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${choose} /></label>
@@ -389,8 +306,8 @@ function Uploaded({file, name, busy, policy, version: v, deleted = [], error, se
   if (busy) return html`<article><h3>${file} is checked…</h3></article>`
   if (error) {
     return html`<article><h3><${Icon} of="bad" />${file} was refused</h3>
-      ${error.got && html`<${Pairs} of=${{Got: html`<code>${error.got}</code>`, Wanted: html`<code>${error.want}</code>`}} />`}
-      <p>${sentence(error.hint ?? error.message)}</p></article>`
+      <p>${sentence(error.hint ?? error.message)}</p>
+      ${error.got && html`<${Pairs} of=${{Got: html`<code>${error.got}</code>`, Wanted: html`<code>${error.want}</code>`}} />`}</article>`
   }
   if (!v) return html`<article><h3><${Icon} of="done" />${file} is already a version of ${name}</h3></article>`
   const isActive = v.sha256 === policy.versions[0].sha256
@@ -405,6 +322,6 @@ function Uploaded({file, name, busy, policy, version: v, deleted = [], error, se
     }} />
     ${v.warnings && html`<p class="warned"><${Icon} of="warn" />${v.warnings.map(w => warnings[w] ?? w).join(" ")}</p>`}
     ${deleted.map(text => html`<p class="warned"><${Icon} of="warn" />${sentence(text)}</p>`)}
-    <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToBind("shadow", policy, v.sha256, semaphores)}>Shadow…</button>
+    <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToShadow(policy, v.sha256, semaphores)}>Shadow…</button>
       <button onClick=${() => showTrial(name)}>Try with values</button></p></article>`
 }

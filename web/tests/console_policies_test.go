@@ -41,6 +41,39 @@ func TestAnOperatorTriesAndBindsABuiltinPolicy(t *testing.T) {
 	}
 }
 
+// A new user has no semaphore yet. They upload a source file first, and write the attributes as JSON.
+func TestANewUserGetsFromAnUploadToABinding(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	v := openTab(t, s.url+"/#/policies")
+	v.waitForText("There is no policy yet")
+	v.dropFile(abs(t, "../../policies/guests/c/gold.c"))
+	v.click("Upload")
+	v.waitForElementTexts("article h3 + p",
+		"Upload the .wasm file itself, not its source, its text form or an archive.")
+	v.pictures("source-refused")
+
+	v.dropFile(abs(t, "../../policies/guests/c/gold.wasm"))
+	v.click("Upload")
+	v.waitForText("is stored", "It is not bound")
+	if text := v.evalText("document.body.innerText"); strings.Contains(text, "inactive") {
+		t.Errorf("got the page %q, want nothing about an inactive version", text)
+	}
+	v.typeInto("attributes", `{"tier": "gold"}`)
+	v.click("Ask the policy")
+	v.waitForText("Write them as KEY=VALUE")
+	v.pictures("first-upload")
+
+	v.click("Bind…")
+	v.click("New semaphore…")
+	v.typeInto("name", "db")
+	v.click("Make the semaphore")
+	v.waitForText("Bind the version")
+	v.pictures("first-binding")
+	v.click("Bind the version")
+	v.waitForText("decides on db")
+}
+
 func TestTheConsoleBindsToATemplateAndWarnsOfADoubtfulLine(t *testing.T) {
 	t.Parallel()
 	s := serve(t)

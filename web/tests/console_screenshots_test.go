@@ -140,3 +140,20 @@ func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	v.waitForText("All 3 permits are taken, and 1 waits.")
 	v.shoot("try", 480)
 }
+
+// The shadow gold doubles the weight of other tiers, and denies them when less than a quarter is free.
+func TestTheSceneOfTheScreenshotsShowsTheComparisonOfAShadow(t *testing.T) {
+	t.Parallel()
+	s := newScene(t)
+	s.mustRequest("PUT", "policies/gold", string(readPage(t, "../../policies/guests/c/gold.wasm")))
+	s.mustRequest("PATCH", "semaphores/db", `{"shadow":{"name":"gold","timeout":"500ms"}}`)
+	v := openTab(t, s.url+"/#/policies/gold")
+
+	s.hold("db", "nightly-export", 4)
+	s.hold("db", "search-reindex", 3)
+	s.mustRequest("POST", "semaphores/db/acquire", "holder=checkout&attr.tier=gold")
+	s.hold("db", "backup", 1)
+
+	v.waitForText("4 of 4 requests", "Different weight", "Different priority", "Refused, was allowed")
+	v.shoot("shadow", 640)
+}
