@@ -81,6 +81,8 @@ type request struct {
 
 	// The policy cannot read the following fields.
 
+	// waitEnd is when the request stops waiting for modules and slots. Default: each wait has only its own timeout.
+	waitEnd time.Time
 	// wants are the permits that the request wants of all its semaphores.
 	wants []engine.Want
 	// priority and ttl apply to the request unless the policy sets its own.

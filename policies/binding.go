@@ -21,7 +21,8 @@ import (
 // use is a binding of a semaphore or a template.
 type use struct {
 	Use
-	config string
+	config  string
+	timeout time.Duration
 	// changedAt is when the definition was last changed.
 	changedAt time.Time
 	// laterSteps is Comparison.LaterSteps. Only a shadow has them.
@@ -58,7 +59,7 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 				if b.IsChain() {
 					bound.Step = at + 1
 				}
-				u := use{Use: bound, config: step.Config, changedAt: changedAt}
+				u := use{Use: bound, config: step.Config, timeout: timeoutOf(&step), changedAt: changedAt}
 				if u.Shadow {
 					u.laterSteps = stepsAfter(d.Policy, step.Name)
 				}
@@ -217,6 +218,9 @@ func (p *program) checkConfig(config string) error {
 	if err == nil {
 		i.close()
 		return nil
+	}
+	if p.awaitsCompiler.Load() && err.(*Fault).mayComeFromInterpreter() {
+		return errorf(ErrUnavailable, "the policy cannot check the configuration: %s", notCompiledYet)
 	}
 	var reasons []string
 	// FaultBadResult only says that configure refused, which adds nothing if the module has logged why.

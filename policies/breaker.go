@@ -33,6 +33,8 @@ const (
 type caller struct {
 	semaphore, user string
 	shadow          bool
+	// awaitsCompiler is set while the module waits to be compiled, so that faults from that time do not count later.
+	awaitsCompiler bool
 }
 
 // suspect is a caller whose requests have made the module fail lately.
@@ -82,12 +84,13 @@ func (s *suspects) recordFault(who caller, slots int) *suspect {
 	return found
 }
 
-// anyOpen reports whether any breaker is open, apart from the breakers of shadows.
-func (s *suspects) anyOpen() bool {
+// anyOpen reports whether any breaker is open, apart from the breakers of shadows. awaitsCompiler is the present
+// state of the program.
+func (s *suspects) anyOpen(awaitsCompiler bool) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for who, found := range s.all {
-		if !who.shadow && found.refuses(time.Now()) {
+		if !who.shadow && who.awaitsCompiler == awaitsCompiler && found.refuses(time.Now()) {
 			return true
 		}
 	}

@@ -53,7 +53,7 @@ func TestAnOpenBreakerRefusesNewCallsAndThoseThatWait(t *testing.T) {
 		mustPut(t, h, "p", constantPolicy(1))
 		r := h.acquireLoadedRunner("p", "")
 		defer r.release()
-		r.acquireSlot(r.slots)
+		r.acquireSlot(r.slots, &request{})
 		waiting := make(chan Answer, 1)
 		go func() { waiting <- askRunner(r, 1, generousTimeout) }()
 		synctest.Wait()

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/tetratelabs/wazero"
@@ -31,7 +32,7 @@ import (
 // Engine is the way in which modules run.
 type Engine string
 
-// The engines. The interpreter needs no compiling, but its calls take up to 7 times as long.
+// The engines. The interpreter needs no compiling, but its calls can take over 40 times as long.
 const (
 	Compiler    Engine = "compiler"
 	Interpreter Engine = "interpreter"
@@ -51,6 +52,8 @@ type program struct {
 	builtin string
 	// takesZone is true for the module of builtin:hours, under any name. See cutZone.
 	takesZone bool
+	// awaitsCompiler is true if the program is interpreted only until the module is compiled.
+	awaitsCompiler atomic.Bool
 }
 
 // runtimeConfig returns wazero's settings. The child and the server must use the same, or the server misses the cache.

@@ -63,10 +63,10 @@ func (h *Host) RuntimeStats(name string) (s RuntimeStats) {
 		if r := l.runner; r != nil {
 			s.Generation = max(s.Generation, p.generation(sum))
 			r.mu.Lock()
-			s.Busy += len(r.slots)
+			s.Busy += len(r.slots) + len(r.shadowSlots)
 			s.Idle += len(r.idle)
 			r.mu.Unlock()
-			s.BreakerOpen = s.BreakerOpen || r.suspects.anyOpen()
+			s.BreakerOpen = s.BreakerOpen || r.suspects.anyOpen(r.program.awaitsCompiler.Load())
 		}
 	}
 	p.meter.mu.Lock()

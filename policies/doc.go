@@ -47,13 +47,6 @@
 // The server sets the attributes permitd.semaphore, permitd.client, permitd.holder and permitd.request_id. Additions to
 // the ABI will be optional imports. A version that breaks it will be permitd_v2, served beside this one.
 //
-// # Limits
-//
-// A module may be 8 MiB large, use 16 MiB of memory, and by default take 50 ms to answer. When it fails, the binding
-// decides what becomes of the request. A crash affects no other request. After five timeouts in ten seconds for one
-// user of one semaphore, a circuit breaker makes those calls fail at once: for a second, then two, and so on up to a
-// minute.
-//
 // # How it works
 //
 // An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and
@@ -71,6 +64,51 @@
 // A Host has policies, and a policy has versions. A runner runs one version, in several instances: each serves one call
 // at a time. A runner is closed after its version was replaced and its last call has ended. Each answer goes into the
 // decision log (log.go), which Host.Replay can run against another module.
+//
+// # Invariants
+//
+// A policy only advises. Host.Weigh runs outside the leader's loop, on copies, and State.Acquire checks its answer
+// against the limit. Renewals and releases ask no policy, and a new reign does not wait for the calls of the last one.
+// We assume that wazero's sandbox holds.
+//
+// P1. Each call ends. wazero checks the deadline in each loop. wasm.Module.Interruptible adds checks around calls and
+// before bulk instructions, and each import checks too. All tries of a call get TimeoutMax together, and each start of
+// an instance gets 2 s. A request waits for modules and slots only during its first 3 s (request.patience).
+//
+// P2. Instances are bounded. linearMemory refuses more than 16 MiB, and tables cannot grow. wazero limits the native
+// stack. Each version keeps 64 MiB of idle instances, and has separate slots for its enforced calls, its shadows and
+// its starts in the background.
+//
+// P3. A fault spoils no later call. A failed instance is closed. If it may have leaked, runner.evaluateWithin repeats
+// the call in an unused one. Timeouts open the breaker only for one user of one semaphore.
+//
+// P4. Only the module's own state outlives a call, because call.begin resets the host's. Bindings with the same policy,
+// version and configuration share instances, unless their isolation is fresh.
+//
+// P5. A request is weighed by the binding that it met on arrival, and by a version that was in force since then.
+// The engine copies that binding, and drops the answer to a cancelled or resent request. An upload installs its version
+// before it returns. Host.leaderChanged is closed before a new reign serves, and no runner is handed out from then
+// until the policies have been read again. A waiter's server resends the decision to the next leader.
+//
+// P6. A new leader or one pause gives a correct policy no final fault. While program.awaitsCompiler is set, a timeout
+// or TooDeep becomes FaultNotLoaded, and counts for a separate breaker. An enforced call that times out is repeated.
+//
+// P7. The rewriting keeps the meaning. Its checks leave the stack unchanged, and the module cannot name the added
+// global or locals.
+//
+// P8. A replay asks the same question. The log has every input, and Host.Replay also uses runner.evaluateWithin.
+//
+// # What is not proved
+//
+//   - Deadlines use the wall clock, and all policies share the CPU. A correct call still fails if both tries are
+//     starved, or if its timeout is so near TimeoutMax that too little is left for the second try.
+//   - Slow starts, or many steps with long timeouts, can delay an answer until a proxy assumes an outage. So can an
+//     upload that holds changeMu when Host.catchUp needs it.
+//   - A version's slots serve all its semaphores, and all shadows together have shadowCallsMax calls.
+//   - Nothing bounds the memory of all versions together.
+//   - P5 assumes that a reign's Done channel is closed by the time that its replica has won another election.
+//   - A waiter that reconnects is weighed again.
+//   - A replay lacks the instance's earlier state and the server's timing.
 //
 // # Adding a function for policies
 //

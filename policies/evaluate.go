@@ -57,6 +57,9 @@ func (h *Host) evaluateOnce(ctx context.Context, p *program, q Question) (Answer
 	a, _ := i.answer(r, startAndTrialTimeout)
 	a.Logs = append(logs, a.Logs...)
 	a.Warnings = ReadBuiltinConfig(p.builtin, q.Config, nil).Warnings
+	if time.Duration(a.EvaluateNS) > defaultCallTimeout {
+		a.Warnings = append(a.Warnings, p.warnIfSlow(engine.Binding{Config: q.Config}, []request{*r})...)
+	}
 	a.Refused = refusal(r, &a)
 	return a, nil
 }
@@ -184,16 +187,21 @@ func (h *Host) newLocalRunner(ctx context.Context, module []byte) (*runner, erro
 	if err != nil {
 		return nil, err
 	}
+	return newSerialRunner(report.SHA256, p), nil
+}
+
+// newSerialRunner returns a runner for one call at a time, which does no work in the background.
+func newSerialRunner(sum string, p *program) *runner {
 	const concurrentCalls = 1
 	noBackgroundWork := func(func()) bool { return false }
-	return newRunner(report.SHA256, p, concurrentCalls, noBackgroundWork), nil
+	return newRunner(sum, p, concurrentCalls, noBackgroundWork)
 }
 
 // evaluatePatiently asks up to three times if the call times out, since the machine may only be busy.
 func (r *runner) evaluatePatiently(b *engine.Binding, req *request) (a Answer) {
 	for range 3 {
 		a = r.evaluate(b, req)
-		if a.Fault == nil || a.Fault.Kind != FaultTimeout {
+		if !a.timedOut() {
 			break
 		}
 	}

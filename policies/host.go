@@ -55,6 +55,8 @@ type Host struct {
 	evaluateSlots chan struct{}
 	// shadowSlots has an element for each call of a shadow under way.
 	shadowSlots chan struct{}
+	// catchUpSlot has an element while catchUp runs. It is taken before changeMu.
+	catchUpSlot chan struct{}
 	// interpreterRoom is sized by the memory limit that the Go runtime has when New is called.
 	interpreterRoom *interpreterRoom
 	// enforcedLoaded is closed by markEnforcedLoaded, when this server has first loaded all enforced policies.
@@ -88,7 +90,10 @@ type Host struct {
 	policies map[string]*policy
 	// reloaded is open from the start of Lead until the policies have been read from the store, and then closed.
 	reloaded chan struct{}
-	closed   bool
+	// leaderChanged is closed if the leader has changed since the policies were read. It is nil before the first read,
+	// and unless the store is an electedStore.
+	leaderChanged <-chan struct{}
+	closed        bool
 }
 
 // policy is a policy's stored record, with its loaded versions and its metrics on this server.
@@ -119,6 +124,7 @@ func New(cfg Config) (*Host, error) {
 		log:           cfg.Log,
 		evaluateSlots: make(chan struct{}, evaluationsMax),
 		shadowSlots:   make(chan struct{}, shadowCallsMax),
+		catchUpSlot:   make(chan struct{}, 1),
 		policies:      map[string]*policy{},
 		reloaded:      make(chan struct{}),
 	}
@@ -246,18 +252,50 @@ func (h *Host) beginReload(s Store) {
 }
 
 // isReloaded reports whether the policies have been read. The caller holds mu.
-func (h *Host) isReloaded() bool {
+func (h *Host) isReloaded() bool { return isClosed(h.reloaded) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-h.reloaded:
+	case <-c:
 		return true
 	default:
 		return false
 	}
 }
 
+// electedStore is a Store that tells when the leader changes.
+type electedStore interface {
+	Leader() (engine.Leader, <-chan struct{})
+}
+
+var _ electedStore = (*engine.Engine)(nil)
+
+// catchUp reads the policies again if the leader has changed, since another leader may have replaced them. Lead does
+// that too, but the first requests of a reign can come before it. Of concurrent calls, only the first reads.
+func (h *Host) catchUp(ctx context.Context) error {
+	select {
+	case h.catchUpSlot <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	defer releaseSlot(h.catchUpSlot)
+	h.mu.RLock()
+	s := h.store
+	outdated := isClosed(h.leaderChanged) && !h.closed
+	h.mu.RUnlock()
+	if !outdated {
+		return nil
+	}
+	return h.reload(ctx, s)
+}
+
 // reload reads the policies. Versions that still exist go on running. Failures to load a version are forgotten, because
 // their reason may have been that there was no leader.
 func (h *Host) reload(ctx context.Context, s Store) error {
+	var leaderChanged <-chan struct{}
+	if s, ok := s.(electedStore); ok {
+		_, leaderChanged = s.Leader() // This comes before the read, so that no change in between is missed.
+	}
 	h.changeMu.Lock()
 	defer h.changeMu.Unlock()
 	records, err := readAllRecords(ctx, s)
@@ -278,6 +316,7 @@ func (h *Host) reload(ctx context.Context, s Store) error {
 		keep := func(sum string) bool { return r.has(sum) && p.versions[sum].err == nil }
 		ended = append(ended, p.removeVersions(keep)...)
 	}
+	h.leaderChanged = leaderChanged
 	if !h.isReloaded() {
 		close(h.reloaded)
 	}
@@ -304,7 +343,7 @@ func (h *Host) acquireLoadedRunner(name, version string) *runner {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	p := h.policies[name]
-	if p == nil || !h.isReloaded() {
+	if p == nil || !h.isReloaded() || isClosed(h.leaderChanged) {
 		return nil
 	}
 	sum, _ := p.find(version)
@@ -322,6 +361,9 @@ func (h *Host) acquireRunner(ctx context.Context, name, version string) (*runner
 		if r := h.acquireLoadedRunner(name, version); r != nil {
 			return r, nil
 		}
+		if h.catchUp(ctx) != nil {
+			return nil, errStillLoading(name)
+		}
 		wait, err := h.startLoading(name, version)
 		if err != nil {
 			return nil, err
@@ -329,9 +371,13 @@ func (h *Host) acquireRunner(ctx context.Context, name, version string) (*runner
 		select {
 		case <-wait:
 		case <-ctx.Done():
-			return nil, errorf(ErrUnavailable, "the policy %q is still being loaded", name)
+			return nil, errStillLoading(name)
 		}
 	}
+}
+
+func errStillLoading(name string) error {
+	return errorf(ErrUnavailable, "the policy %q is still being loaded", name)
 }
 
 // startLoading starts to load a version unless that is under way, and returns a channel that is closed when it is done.
@@ -391,6 +437,11 @@ func (h *Host) loadVersion(s Store, name, sum string, l *loadedVersion) {
 		for errors.Is(err, ErrBusy) { // The machine was too busy to compile the module in time.
 			err = h.startRunner(h.engine, name, sum, module, l)
 		}
+		h.mu.RLock()
+		if l.runner != nil { // If compiling has failed, the interpreter stays, and its faults are final from now on.
+			l.runner.program.awaitsCompiler.Store(false)
+		}
+		h.mu.RUnlock()
 	}
 	if err != nil && h.ctx.Err() == nil {
 		h.log.Error("a policy could not be loaded, or is only interpreted", "policy", name, "sha256", sum, "error", err)
@@ -406,6 +457,7 @@ func (h *Host) startRunner(engineKind Engine, name, sum string, module []byte, l
 	}
 	program.builtin = builtinNamed(name, sum)
 	program.takesZone = isHours(sum)
+	program.awaitsCompiler.Store(engineKind != h.engine)
 	run := newRunner(sum, program, h.slots, h.background)
 	if old := h.acquireLoadedRunner(name, sum); old != nil {
 		run.warm(old)

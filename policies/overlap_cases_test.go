@@ -112,7 +112,7 @@ func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
 		h, _ := newHost(t, Config{Engine: Interpreter, Slots: 1})
 		mustPut(t, h, "p", constantPolicy(3))
 		r := h.policies["p"].versions[sumOf(constantPolicy(3))].runner
-		r.acquireSlot(r.slots)
+		r.acquireSlot(r.slots, &request{})
 		b := engine.Binding{Name: "p", Timeout: generousTimeout}
 		var weighed engine.Acquire
 		var err error

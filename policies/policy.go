@@ -25,7 +25,7 @@ const (
 	ModulesMax = 64 << 20
 	// TimeoutMin is the shortest timeout of an evaluation. With less, a busy machine would stop healthy modules.
 	TimeoutMin = 20 * time.Millisecond
-	// TimeoutMax is the longest timeout of an evaluation.
+	// TimeoutMax is the longest timeout of an evaluation. It also bounds all tries of an evaluation together.
 	TimeoutMax = 500 * time.Millisecond
 )
 
@@ -217,7 +217,7 @@ type Answer struct {
 	Fault *Fault           `json:"fault,omitempty"`
 	// The lines that the policy logged during the call.
 	Logs []LogLine `json:"logs,omitempty"`
-	// What is probably a mistake in the configuration of a built-in policy.
+	// What is probably a mistake in the configuration of a built-in policy, or that the module is too slow.
 	Warnings []string `json:"warnings,omitempty"`
 	// How long the policy ran, in nanoseconds.
 	EvaluateNS int64 `json:"evaluate_ns,omitempty"`
@@ -274,7 +274,7 @@ type Fault struct {
 	Detail string `json:"detail,omitempty"`
 } //	@Description	Why a policy gave no answer.
 
-// These are the values of Fault.Kind. The module causes the first six, and with the last three it was not called. Five
+// These are the values of Fault.Kind. The module causes the first six, and the last three are temporary. Five
 // timeouts in ten seconds open the circuit breaker of the semaphore and user that caused them.
 const (
 	// FaultBadPointer means that the module passed a pointer or length outside of its memory.
@@ -295,6 +295,7 @@ const (
 	// and user.
 	FaultBreakerOpen = "breaker_open"
 	// FaultNotLoaded means that there is no such policy or version, or that it could not be loaded in time.
+	// It also replaces a timeout, or TooDeep, of a module that is interpreted while it waits to be compiled.
 	FaultNotLoaded = "not_loaded"
 )
 
@@ -311,7 +312,7 @@ func (f *Fault) Error() string {
 	return f.Kind + ": " + f.Detail
 }
 
-// Temporary reports whether the module was not asked at all, so that it may help to ask again soon.
+// Temporary reports whether the module was not asked or is not compiled yet, so that it may help to ask again soon.
 func (f *Fault) Temporary() bool {
 	return f.Kind == FaultOverloaded || f.Kind == FaultBreakerOpen || f.Kind == FaultNotLoaded
 }

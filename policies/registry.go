@@ -154,6 +154,7 @@ func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mu
 	}
 	h.uploadMu.Lock()
 	defer h.uploadMu.Unlock()
+	report.Warnings = append(report.Warnings, program.warnIfSlow(strictestBinding(ctx, s, name), trialRequests())...)
 	run := newRunner(report.SHA256, program, h.slots, h.background)
 	tried := h.warm(ctx, s, name, run)
 	h.changeMu.Lock()
@@ -238,6 +239,7 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 	}
 	h.uploadMu.Lock()
 	defer h.uploadMu.Unlock()
+	report.Warnings = append(report.Warnings, program.warnIfSlow(strictestBinding(ctx, s, name), trialRequests())...)
 	run := newRunner(report.SHA256, program, h.slots, h.background)
 	defer run.release()
 	_, err = admit(ctx, s, name, run, Version{Report: report}, map[string]error{})
@@ -251,10 +253,12 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	if err != nil {
 		return Policy{}, err
 	}
-	report, err := h.Check(ctx, module)
+	program, report, err := h.build(ctx, module)
 	if err != nil {
 		return Policy{}, err
 	}
+	report.Warnings = append(report.Warnings, program.warnIfSlow(strictestBinding(ctx, s, name), trialRequests())...)
+	program.close()
 	h.changeMu.Lock()
 	defer h.changeMu.Unlock()
 	p, err := h.Get(ctx, name)
@@ -284,6 +288,7 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 func (h *Host) Check(ctx context.Context, module []byte) (Report, error) {
 	p, report, err := h.build(ctx, module)
 	if err == nil {
+		report.Warnings = append(report.Warnings, p.warnIfSlow(engine.Binding{}, trialRequests())...)
 		p.close()
 	}
 	return report, err
@@ -352,7 +357,8 @@ func writeVersion(
 			return nil, err
 		}
 	}
-	err = s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
+	// A cancelled change may still be applied. The store would then have a version that the host does not run.
+	err = s.Change(context.WithoutCancel(ctx), func(read func(string) string) ([]engine.Entry, error) {
 		if slices.ContainsFunc(pieces, func(p engine.Entry) bool { return read(p.Key) == "" }) {
 			// Another leader may have removed the pieces as unused, because no record names them yet.
 			return nil, errLeaderChanged

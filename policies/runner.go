@@ -39,8 +39,10 @@ type runner struct {
 	suspects   suspects
 	refs       atomic.Int64
 
-	// slots has an element for each call under way.
-	slots chan struct{}
+	// slots has an element for each enforced call under way, and shadowSlots for each call of a shadow.
+	slots, shadowSlots chan struct{}
+	// prepareSlots has an element for each instance that prepareNext is starting.
+	prepareSlots chan struct{}
 	// slotTimeout is defaultSlotTimeout, except in tests.
 	slotTimeout time.Duration
 
@@ -57,13 +59,15 @@ type runner struct {
 // newRunner returns a runner with one reference.
 func newRunner(sum string, p *program, slots int, background func(func()) bool) *runner {
 	r := &runner{
-		sum:         sum,
-		program:     p,
-		meter:       newMeter(),
-		background:  background,
-		slots:       make(chan struct{}, slots),
-		slotTimeout: defaultSlotTimeout,
-		busy:        map[string]int{},
+		sum:          sum,
+		program:      p,
+		meter:        newMeter(),
+		background:   background,
+		slots:        make(chan struct{}, slots),
+		shadowSlots:  make(chan struct{}, slots),
+		prepareSlots: make(chan struct{}, slots),
+		slotTimeout:  defaultSlotTimeout,
+		busy:         map[string]int{},
 	}
 	r.refs.Store(1)
 	return r
@@ -74,35 +78,45 @@ func (r *runner) release() {
 	if r.refs.Add(-1) > 0 {
 		return
 	}
+	r.closePool()
+	r.program.close()
+}
+
+// closePool closes the idle instances, and all that are returned later.
+func (r *runner) closePool() {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.closed = true
 	for _, i := range r.idle {
 		i.close()
 	}
 	r.idle = nil
-	r.mu.Unlock()
-	r.program.close()
 }
 
 // answer evaluates req with the settings b, once the caller's circuit breaker and the slots allow it. shadow is set if
 // the answer will not be enforced. A fault is an Answer, too. A suspect can wait twice: for one of its own slots, and
 // then for one of the runner's.
 func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
-	who := caller{semaphore: req.semaphore, user: req.client, shadow: shadow}
+	awaitsCompiler := r.program.awaitsCompiler.Load()
+	who := caller{semaphore: req.semaphore, user: req.client, shadow: shadow, awaitsCompiler: awaitsCompiler}
 	suspect := r.suspects.find(who) // It is nil unless the caller has had a fault lately.
 	if suspect != nil {
 		if suspect.refuses(time.Now()) {
 			return faultAnswer(FaultBreakerOpen)
 		}
-		if !r.acquireSlot(suspect.slots) {
+		if !r.acquireSlot(suspect.slots, req) {
 			return faultAnswer(FaultOverloaded)
 		}
 		defer releaseSlot(suspect.slots)
 	}
-	if !r.acquireSlot(r.slots) {
+	slots := r.slots
+	if shadow {
+		slots = r.shadowSlots
+	}
+	if !r.acquireSlot(slots, req) {
 		return faultAnswer(FaultOverloaded)
 	}
-	defer releaseSlot(r.slots)
+	defer releaseSlot(slots)
 	allowed, probe := true, false  // A probe is the one call that an open breaker lets through as a test.
 	suspect = r.suspects.find(who) // The breaker may have opened while this call waited.
 	if suspect != nil {
@@ -111,29 +125,50 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	if !allowed {
 		return faultAnswer(FaultBreakerOpen)
 	}
-	a := r.evaluate(b, req)
+	timeout := timeoutOf(b)
+	if awaitsCompiler {
+		timeout = max(timeout, req.patience(TimeoutMax))
+	}
+	retryTimeout := !shadow // A shadow's timeout fails no request, so it is not worth twice the CPU time.
+	a := r.evaluateWithin(b, req, timeout, retryTimeout)
 	if a.Fault != nil {
 		suspectSlots := max(1, cap(r.slots)/2)
 		suspect = r.suspects.recordFault(who, suspectSlots)
 	}
-	timedOut := a.Fault != nil && a.Fault.Kind == FaultTimeout
+	timedOut := a.timedOut()
 	if a.Fault != nil && !timedOut {
 		suspect.recordCrash(time.Now())
 	} else if suspect != nil {
 		suspect.recordResult(time.Now(), timedOut, probe)
 	}
+	if awaitsCompiler && a.Fault.mayComeFromInterpreter() {
+		a.Fault = &Fault{FaultNotLoaded, notCompiledYet}
+	}
 	return a
 }
 
-// acquireSlot takes one of the slots, or returns false after slotTimeout. The wait does not count towards the timeout
-// of the call.
-func (r *runner) acquireSlot(slots chan struct{}) bool {
+// notCompiledYet explains a fault that may end once the module is compiled.
+const notCompiledYet = "it is not compiled yet, and exceeds the limits of the interpreter"
+
+// mayComeFromInterpreter reports whether compiled code, which is faster and can nest deeper, might have answered.
+// f may be nil.
+func (f *Fault) mayComeFromInterpreter() bool {
+	return f != nil && (f.Kind == FaultTimeout || f.Detail == TooDeep)
+}
+
+func (a *Answer) timedOut() bool { return a.Fault != nil && a.Fault.Kind == FaultTimeout }
+
+func timeoutOf(b *engine.Binding) time.Duration { return cmp.Or(b.Timeout, defaultCallTimeout) }
+
+// acquireSlot takes one of the slots for req, or returns false after slotTimeout at the latest. The wait does not count
+// towards the timeout of the call.
+func (r *runner) acquireSlot(slots chan struct{}, req *request) bool {
 	select {
 	case slots <- struct{}{}:
 		return true
 	default:
 	}
-	timer := time.NewTimer(r.slotTimeout)
+	timer := time.NewTimer(req.patience(r.slotTimeout))
 	defer timer.Stop()
 	select {
 	case slots <- struct{}{}:
@@ -145,19 +180,32 @@ func (r *runner) acquireSlot(slots chan struct{}) bool {
 
 func releaseSlot(slots chan struct{}) { <-slots }
 
-// evaluate calls an instance. It retries once in an unused instance if earlier calls may have spoiled the answer: the
-// previous call's deadline has just closed the instance, or the instance has leaked memory. A call has no effect
-// outside its instance, so it can be repeated. Other faults get no second try, which would double their cost.
+// evaluate is evaluateWithin with the binding's timeout, and without a second try after that timeout.
 func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
+	return r.evaluateWithin(b, req, timeoutOf(b), false /* retryTimeout */)
+}
+
+// evaluateWithin calls an instance. A call has no effect outside its instance, so it is repeated in two cases where the
+// module may not be to blame. Other faults get no second try, which would double their cost.
+//
+//   - Earlier calls may have spoiled the answer: the previous call's deadline has just closed the instance, or the
+//     instance has leaked memory. The next try gets an unused instance, which nothing can have spoiled.
+//   - With retryTimeout, the call has timed out for the first time. The whole process may have been paused.
+//
+// Each try gets at most timeout, and all together at most TimeoutMax. Starting an instance does not count.
+func (r *runner) evaluateWithin(b *engine.Binding, req *request, timeout time.Duration, retryTimeout bool) Answer {
 	fresh := b.Isolation == IsolationFresh
-	for retried := false; ; retried = true {
-		i, logs, err := r.takeInstance(b.Config, fresh || retried)
+	needsUnused := fresh
+	timeLeft := max(timeout, TimeoutMax) // Only tests have longer timeouts.
+	for {
+		i, logs, err := r.takeInstance(b.Config, needsUnused)
 		if err != nil {
 			fault, _ := errors.AsType[*Fault](err)
 			return Answer{Decision: Failed, Fault: fault, Logs: logs}
 		}
 		mayHaveLeaked := i.mayHaveLeaked()
-		a, closedEarlier := i.answer(req, cmp.Or(b.Timeout, defaultCallTimeout))
+		a, closedEarlier := i.answer(req, min(timeout, timeLeft))
+		timeLeft -= min(timeout, time.Duration(a.EvaluateNS)) // The rest of a long pause is not the module's time.
 		hurtByLeak := mayHaveLeaked && (a.Fault != nil || i.call.effects.outOfMemory)
 		spoiled := closedEarlier || hurtByLeak
 		reusable := a.Fault == nil && !fresh
@@ -165,7 +213,14 @@ func (r *runner) evaluate(b *engine.Binding, req *request) Answer {
 		if fresh {
 			r.prepareNext(b.Config)
 		}
-		if !spoiled || retried {
+		switch {
+		case timeLeft <= 0:
+			return a
+		case spoiled && !needsUnused:
+			needsUnused = true
+		case retryTimeout && a.timedOut():
+			retryTimeout = false
+		default:
 			return a
 		}
 	}
@@ -232,15 +287,22 @@ func (r *runner) prepare(config string) error {
 	return nil
 }
 
-// prepareNext starts an instance in the background, for the next call that needs a fresh one. It ignores a failure,
-// because that call will then start its own instance and report the error.
+// prepareNext starts an instance in the background, for the next call that needs a fresh one. If too many are starting
+// already, or the start fails, that call will start its own instance and report any error.
 func (r *runner) prepareNext(config string) {
+	select {
+	case r.prepareSlots <- struct{}{}:
+	default:
+		return
+	}
 	r.refs.Add(1)
 	started := r.background(func() {
 		defer r.release()
+		defer releaseSlot(r.prepareSlots)
 		_ = r.prepare(config)
 	})
 	if !started {
+		releaseSlot(r.prepareSlots)
 		r.release()
 	}
 }

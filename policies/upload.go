@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/policies/wasm"
 )
 
@@ -63,6 +64,8 @@ const (
 	WarningConfiguration = "needs_configuration"
 	// WarningConstructors means that nothing calls the constructors of a module in C or C++. Advice is appended.
 	WarningConstructors = "constructors"
+	// WarningSlow means that the compiled module exceeds the timeout of a binding, or the default. Advice is appended.
+	WarningSlow = "slow"
 )
 
 // build makes all checks of a module, and compiles it. The error is a *Refusal if the module is at fault.
@@ -86,6 +89,38 @@ func (h *Host) build(ctx context.Context, module []byte) (*program, Report, erro
 			"link with -mexec-model=reactor, or with -nostdlib call it from an exported _initialize")
 	}
 	return p, report, nil
+}
+
+// strictestBinding returns the timeout and the configuration of the binding that has the shortest timeout, among those
+// that follow the active version of the policy name. Without such a binding, it returns the defaults.
+func strictestBinding(ctx context.Context, s Store, name string) (strictest engine.Binding) {
+	uses, _ := readUses(ctx, s) // The caller reads the store again, and reports its errors.
+	for _, u := range uses[name] {
+		if u.Version == "" && (strictest.Timeout == 0 || u.timeout < strictest.Timeout) {
+			strictest = engine.Binding{Config: u.config, Timeout: u.timeout}
+		}
+	}
+	return strictest
+}
+
+// warnIfSlow returns a warning if one of the requests keeps timing out with the settings b. An interpreted program gets
+// none, because its speed says little about that of compiled code.
+func (p *program) warnIfSlow(b engine.Binding, requests []request) (warnings []string) {
+	if p.cache == nil {
+		return nil
+	}
+	run := newSerialRunner("", p)
+	defer run.closePool()
+	if run.prepare(b.Config) != nil {
+		return nil // Other checks report a module that does not start.
+	}
+	for at := range requests {
+		if a := run.evaluatePatiently(&b, &requests[at]); a.timedOut() {
+			return []string{fmt.Sprintf("%s: the module needs more than %v, so requests fail with that timeout; "+
+				"a binding's timeout can be up to %v", WarningSlow, timeoutOf(&b), TimeoutMax)}
+		}
+	}
+	return nil
 }
 
 // skipsConstructors reports whether a module expects its host to run its C or C++ constructors, as one that is linked

@@ -12,6 +12,18 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
+// requestWaitMax bounds all waits of one request for modules and slots, however many policies it meets. A proxy treats
+// 5 s without an answer as an outage, and may then let requests bypass the policies.
+const requestWaitMax = 3 * time.Second
+
+// patience returns d, or less if the request's time for waiting ends sooner. The result may be negative.
+func (q *request) patience(d time.Duration) time.Duration {
+	if q.waitEnd.IsZero() {
+		return d
+	}
+	return min(d, time.Until(q.waitEnd))
+}
+
 // Weigh asks the policies of a request's semaphores, and returns the request with what they decided. The engine calls
 // it as engine.Config.Weigh, with semaphores in the order of acquire.Wants. Among several semaphores, the highest
 // priority and cost and the shortest TTL count. A semaphore's shadow, a further policy that is on trial, is asked in
@@ -24,6 +36,7 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 		return acquire, err
 	}
 	ttlMax := smallestTTLMax(semaphores)
+	now := time.Now()
 	weighed := acquire
 	weighed.Weighed = true
 	weighed.Wants = slices.Clone(acquire.Wants)
@@ -32,7 +45,7 @@ func (h *Host) Weigh(acquire engine.Acquire, semaphores []engine.Semaphore) (eng
 	var cost map[string]int64
 	for i := range semaphores {
 		s := &semaphores[i]
-		req := h.newRequest(&acquire, s, acquire.Wants[i].Permits, ttlMax)
+		req := h.newRequest(&acquire, s, acquire.Wants[i].Permits, ttlMax, now)
 		answer, version, err := h.decideFor(&acquire, s, req)
 		if err != nil {
 			return acquire, err
@@ -105,7 +118,9 @@ func smallestTTLMax(semaphores []engine.Semaphore) time.Duration {
 }
 
 // newRequest describes a request to the policy of one of its semaphores.
-func (h *Host) newRequest(acquire *engine.Acquire, s *engine.Semaphore, permits int, ttlMax time.Duration) *request {
+func (h *Host) newRequest(
+	acquire *engine.Acquire, s *engine.Semaphore, permits int, ttlMax time.Duration, now time.Time,
+) *request {
 	if acquire.AllFree {
 		permits = max(1, min(s.Status.Available, semaphore.WeightMax))
 	}
@@ -121,7 +136,8 @@ func (h *Host) newRequest(acquire *engine.Acquire, s *engine.Semaphore, permits 
 		attributes:  acquire.Attributes,
 		cost:        acquire.Cost,
 		ttlMax:      ttlMax,
-		now:         time.Now(),
+		now:         now,
+		waitEnd:     now.Add(requestWaitMax),
 		wants:       acquire.Wants,
 		priority:    acquire.Priority,
 		ttl:         cmp.Or(acquire.TTL, s.Definition.TTL),
@@ -140,22 +156,27 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 		h.log.Debug("a policy answered",
 			"policy", b.Name, "semaphore", req.semaphore, "holder", req.holder, "answer", a.String(), "logged", a.Logs)
 	}
+	errorOf := func(kind, detail string) *engine.Error {
+		return &engine.Error{Kind: kind, Semaphore: req.semaphore, Policy: b.Name, Detail: detail}
+	}
 	switch {
 	case a.Decision == Denied:
 		detail := fmt.Sprintf("the policy %q denies it", b.Name)
 		if a.Reason != "" {
 			detail += ": " + a.Reason
 		}
-		return a, sum, &engine.Error{Kind: ErrDenied.Kind, Semaphore: req.semaphore, Reason: a.Reason, Detail: detail}
+		denial := errorOf(ErrDenied.Kind, detail)
+		denial.Reason = a.Reason
+		return a, sum, denial
 	case a.Weight > semaphore.WeightMax:
 		// A weight or a cost out of range usually comes from a client's attribute. If that were a Fault, OnFaultAllow
 		// would let the heaviest requests in with only the permits that they asked for.
-		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: req.semaphore, Detail: fmt.Sprintf(
+		return a, sum, errorOf(ErrFailed.Kind, fmt.Sprintf(
 			"the policy %q gives the request the weight %d, but a request may weigh %d at most",
-			b.Name, a.Weight, semaphore.WeightMax)}
+			b.Name, a.Weight, semaphore.WeightMax))
 	case !validCosts(a.Cost):
-		return a, sum, &engine.Error{Kind: ErrFailed.Kind, Semaphore: req.semaphore, Detail: fmt.Sprintf(
-			"the policy %q gives the request a cost that is not between 0 and 2^53", b.Name)}
+		return a, sum, errorOf(ErrFailed.Kind, fmt.Sprintf(
+			"the policy %q gives the request a cost that is not between 0 and 2^53", b.Name))
 	case a.Fault == nil:
 		return a, sum, nil
 	}
@@ -177,8 +198,7 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 	if why == FaultNotLoaded {
 		why = a.Fault.Detail
 	}
-	detail := fmt.Sprintf("the policy %q failed: %s", b.Name, why)
-	return a, sum, &engine.Error{Kind: kind, Semaphore: req.semaphore, Detail: detail}
+	return a, sum, errorOf(kind, fmt.Sprintf("the policy %q failed: %s", b.Name, why))
 }
 
 // askPolicy asks the policy of a binding. It waits for up to loadTimeout if the policy is being loaded.
@@ -188,7 +208,7 @@ func (h *Host) askPolicy(b *engine.Binding, req *request, shadow bool) (a Answer
 	}
 	r := h.acquireLoadedRunner(b.Name, b.Version)
 	if r == nil {
-		ctx, cancel := context.WithTimeout(h.ctx, loadTimeout)
+		ctx, cancel := context.WithTimeout(h.ctx, req.patience(loadTimeout))
 		defer cancel()
 		var err error
 		if r, err = h.acquireRunner(ctx, b.Name, b.Version); err != nil {

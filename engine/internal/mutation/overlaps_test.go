@@ -225,6 +225,7 @@ var policyOverlapBugs = []overlapBug{
 		"a policy of an earlier reign decides", "host.go", "OfAnEarlierReign",
 		edit{"p == nil || !h.isReloaded()", "p == nil || !MUTANT && !h.isReloaded()"},
 	},
+	{"a request before Lead meets an old policy", "host.go", "BeforeLead", skip("h.leaderChanged = leaderChanged")},
 	{
 		"a policy is unknown until the store is read", "host.go", "OfAnEarlierReign",
 		edit{"case !h.isReloaded():", "case !MUTANT && !h.isReloaded():"},

@@ -184,6 +184,22 @@ func writeRecursivePolicy(t *testing.T) string {
 	return path
 }
 
+// The module loops if 77 permits are requested.
+func TestEvalWarnsOfAModuleThatExceedsTheTimeout(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	const i64 = wasmtest.Int64
+	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
+	m.Export("memory", 2, 0)
+	m.Export("permitd_abi_v1", 0, m.Func("", ""))
+	m.Export("evaluate", 0, m.Func(i64+i64+i64+i64, i64, wasmtest.Local(0), wasmtest.Const64(77), wasmtest.Sub64,
+		wasmtest.IfZero64, wasmtest.Forever, wasmtest.End, wasmtest.Const64(1)))
+
+	r := permitd(t, "", "policy", "eval", testenv.TempFile(t, m.Bytes()), "--permits", "77")
+
+	r.expectStderr(t, "eval", 0, "slow: the module needs more than 50ms")
+}
+
 // A recursion of 2,500 calls is too deep for the interpreter, but not for compiled code.
 func TestACaseThatOnlyWorksCompiledPassesWithAWarning(t *testing.T) {
 	t.Parallel()

@@ -217,6 +217,9 @@ func problemOfEngine(e *engine.Error) *Problem {
 	}
 	// A suggested command, such as `permitd get NAME`, gets the real name.
 	p.Detail = strings.Replace(p.Detail, " NAME`", " "+cmdline.NameOrPlaceholder(e.Semaphore)+"`", 1)
+	if cmdline.NameOrPlaceholder(e.Policy) == e.Policy {
+		p.Detail = strings.Replace(p.Detail, " POLICY`", " "+e.Policy+"`", 1)
+	}
 	p.Field = e.Field
 	p.Semaphore = e.Semaphore
 	p.Reason = e.Reason

@@ -120,6 +120,10 @@ func TestARefusalSuggestsTheRealNameOnlyIfItIsSafeToPaste(t *testing.T) {
 		} {
 			assert.Contains(t, detail, "see `permitd why "+want+"`")
 		}
+		for _, kind := range []string{"denied_by_policy", "policy_failed"} {
+			detail := problemOfEngine(&engine.Error{Kind: kind, Policy: name}).Detail
+			assert.Contains(t, detail, "`permitd policy log "+strings.Replace(want, "NAME", "POLICY", 1)+"`")
+		}
 	}
 }
 

@@ -256,9 +256,9 @@ func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error)
 			return nil, err
 		}
 		cases, err := readCases(content)
-		notAsked := func(c testCase) bool { return c.Answer.Fault != nil && c.Answer.Fault.Temporary() }
-		if kept := slices.DeleteFunc(cases, notAsked); len(kept) < len(cases) {
-			cli.Warn(cmd, "%s: skipping %d entries for which the server did not ask the module",
+		isTemporary := func(c testCase) bool { return c.Answer.Fault != nil && c.Answer.Fault.Temporary() }
+		if kept := slices.DeleteFunc(cases, isTemporary); len(kept) < len(cases) {
+			cli.Warn(cmd, "%s: skipping %d entries for which the server did not ask the module, or had not compiled it",
 				file, len(cases)-len(kept))
 			cases = kept
 		}

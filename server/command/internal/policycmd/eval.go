@@ -63,6 +63,9 @@ func newPolicyEval() *cobra.Command {
 				if err != nil {
 					return err
 				}
+				for _, text := range answer.Warnings {
+					cli.Warn(cmd, "%s", text)
+				}
 				return printOutcome(r, cmd.OutOrStdout(), &policies.Outcome{Answer: answer})
 			})
 		},

@@ -16,6 +16,7 @@ import (
 	"github.com/permitd/permitd/server/command/internal/admincmd"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // The server stores several versions of a policy, and lists the active one first, as Versions[0]. Semaphores and
@@ -193,6 +194,10 @@ func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version strin
 	if uploaded {
 		if err := printReport(r, out, report); err != nil {
 			return err
+		}
+	} else {
+		for _, warning := range report.Warnings {
+			cli.Warn(cmd, "%s", parse.Printable(warning))
 		}
 	}
 	now := p.Versions[0].SHA256

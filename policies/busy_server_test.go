@@ -1,0 +1,315 @@
+package policies
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/tetratelabs/wazero/api"
+	"github.com/tetratelabs/wazero/sys"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
+	. "github.com/permitd/permitd/policies/wasm/wasmtest"
+)
+
+// A correct policy gives no final error because its server is busy, was paused, or has just become the leader.
+
+// delayedCall stands in for a module's evaluate on virtual time. The process is first paused, which no deadline can
+// interrupt, and then the module works.
+type delayedCall struct {
+	api.Function
+	pause, work time.Duration
+}
+
+func (d delayedCall) CallWithStack(ctx context.Context, stack []uint64) error {
+	time.Sleep(d.pause)
+	select {
+	case <-time.After(d.work):
+		return d.Function.CallWithStack(ctx, stack)
+	case <-ctx.Done():
+		return sys.NewExitError(sys.ExitCodeDeadlineExceeded)
+	}
+}
+
+// newDelayedRunner returns the runner of a policy p that answers 3. Its next calls are delayed as given, in order.
+func newDelayedRunner(t *testing.T, calls ...delayedCall) (*Host, *runner) {
+	h, _ := newHost(t, Config{Engine: Interpreter, Slots: 4})
+	mustPut(t, h, "p", constantPolicy(3))
+	r := h.acquireLoadedRunner("p", "")
+	t.Cleanup(r.release)
+	for _, call := range slices.Backward(calls) {
+		testenv.NoError(t, r.prepare(""))
+		i := r.idle[len(r.idle)-1]
+		call.Function = i.evaluate
+		i.evaluate = call
+	}
+	return h, r
+}
+
+func TestACallOutlastsOnePauseAndAllItsTriesAreBounded(t *testing.T) {
+	const ms = time.Millisecond
+	loops := slices.Repeat([]delayedCall{{work: time.Hour}}, 3)
+	paused := []delayedCall{{pause: 80 * ms, work: ms}}
+	for name, c := range map[string]struct {
+		calls                         []delayedCall
+		timeout                       time.Duration
+		awaitsCompiler, shadow, probe bool
+		wantFault                     string
+		wantTook                      time.Duration
+	}{
+		"a pause":             {calls: paused, wantTook: 80 * ms},
+		"a pause in a probe":  {calls: paused, probe: true, wantTook: 80 * ms},
+		"a long pause":        {calls: []delayedCall{{pause: 900 * ms, work: ms}}, wantTook: 900 * ms},
+		"a loop":              {calls: loops, wantFault: FaultTimeout, wantTook: 100 * ms},
+		"a loop with 400 ms":  {calls: loops, timeout: 400 * ms, wantFault: FaultTimeout, wantTook: 500 * ms},
+		"a loop with 500 ms":  {calls: loops, timeout: 500 * ms, wantFault: FaultTimeout, wantTook: 500 * ms},
+		"a loop in a shadow":  {calls: loops, shadow: true, wantFault: FaultTimeout, wantTook: 50 * ms},
+		"an interpreted call": {calls: []delayedCall{{work: 132 * ms}}, awaitsCompiler: true, wantTook: 132 * ms},
+		"an interpreted loop": {calls: loops, awaitsCompiler: true, wantFault: FaultNotLoaded, wantTook: 500 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				_, r := newDelayedRunner(t, c.calls...)
+				r.program.awaitsCompiler.Store(c.awaitsCompiler)
+				if c.probe {
+					openBreaker(&r.suspects.recordFault(caller{}, 1).breaker, time.Now().Add(-breakerOpenMin))
+				}
+				began := time.Now()
+
+				a := r.answer(&engine.Binding{Timeout: c.timeout}, &request{requested: 1}, c.shadow)
+
+				if took := time.Since(began); faultKind(a) != c.wantFault || took != c.wantTook {
+					t.Errorf("got %v after %v, want the fault %q after %v", a, took, c.wantFault, c.wantTook)
+				}
+			})
+		})
+	}
+}
+
+// Each of eight steps finds all slots taken. A proxy would treat eight waits of 2 s as an outage.
+func TestTheWaitsOfARequestAreBoundedTogether(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		h, r := newDelayedRunner(t)
+		for range cap(r.slots) {
+			r.slots <- struct{}{}
+		}
+		list, err := Chain(slices.Repeat([]engine.Binding{{Name: "p", OnFault: OnFaultAllow}}, StepsMax)...)
+		testenv.NoError(t, err)
+		s := semaphoreWith("", "")
+		s.Definition.Policy = list
+		began := time.Now()
+
+		_, err = weigh(t, h, s, engine.Acquire{}, 1)
+
+		if took := time.Since(began); err != nil || took != 3*time.Second {
+			t.Errorf("got the error %v after %v, want none after 3s", err, took)
+		}
+	})
+}
+
+// A new leader interprets a policy that loops, and the breaker opens. Then the compilation ends, in one of three ways.
+func TestFaultsAreTemporaryOnlyUntilTheCompilationEnds(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(h *Host) error{
+		"it succeeds": func(*Host) error { return nil },
+		"the code cannot be written": func(h *Host) error {
+			return errors.Join(os.Remove(h.compiler.dir.path), os.WriteFile(h.compiler.dir.path, nil, 0o600))
+		},
+		"it fails": func(h *Host) error {
+			h.cancel()
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			oldLeader, store := newHost(t, Config{Engine: Interpreter})
+			mustPut(t, oldLeader, "p", faultInjectingPolicy())
+			b := engine.Binding{Name: "p"}
+			store.bind("db", b, engine.Binding{})
+			h := newFollowerHost(t, Config{Engine: Compiler})
+			h.compiler.childSlot <- struct{}{} // This occupies the compiler.
+			testenv.NoError(t, h.Lead(t.Context(), store))
+			expectFault := func(when string, permits int64, want string) {
+				t.Helper()
+				if a := ask(h, b, permits); faultKind(a) != want {
+					t.Errorf("%s: got %v, want the fault %q", when, a, want)
+				}
+			}
+			expectFault("a loop before", triggerLoop, FaultNotLoaded)
+			r := h.acquireLoadedRunner("p", "")
+			defer r.release()
+			for _, suspect := range r.suspects.all {
+				openBreaker(&suspect.breaker, time.Now().Add(time.Hour))
+			}
+			expectFault("a sound call before", 1, FaultBreakerOpen)
+
+			testenv.NoError(t, prepare(h))
+			<-h.compiler.childSlot
+			h.work.Wait()
+
+			if h.RuntimeStats("p").BreakerOpen {
+				t.Error("a breaker is still open, want none")
+			}
+			expectFault("a sound call afterwards", 1, "")
+			expectFault("a loop afterwards", triggerLoop, FaultTimeout)
+		})
+	}
+}
+
+// The module's configure calls itself, and so exceeds the depth of the interpreter.
+func TestAStartThatIsTooMuchForTheInterpreterFailsOnlyTemporarily(t *testing.T) {
+	t.Parallel()
+	checker, err := NewModuleChecker(policyWithConfigure(1, func(m *Builder) []byte { return Call(m.Next()) }))
+	testenv.NoError(t, err)
+	r := newSerialRunner("", checker.program)
+	defer r.release()
+	r.program.awaitsCompiler.Store(true)
+
+	if a := askRunner(r, 1, generousTimeout); faultKind(a) != FaultNotLoaded {
+		t.Errorf("a request got %v, want not_loaded", a)
+	}
+	if err := r.program.checkConfig(""); !errors.Is(err, ErrUnavailable) {
+		t.Errorf("a new binding got %v, want %v", err, ErrUnavailable)
+	}
+}
+
+// A program joins an engine and a host by itself. In each round, another host replaces the policy, and a new reign
+// begins. A request then arrives before the program has called Lead again.
+func TestARequestBeforeLeadIsWeighedByTheVersionInForce(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		h, other := newFollowerHost(t, Config{Engine: Interpreter}), newFollowerHost(t, Config{Engine: Interpreter})
+		began := time.Now()
+		e, err := engine.Open(engine.Config{
+			Nodes: []engine.Node{quorum.NewMemory("memory")},
+			Now:   func() time.Duration { return time.Hour + time.Since(began) },
+		})
+		testenv.NoError(t, err)
+		defer e.Close()
+		testenv.NoError(t, e.Ready(t.Context()))
+		testenv.NoError(t, errors.Join(h.Lead(t.Context(), e), other.Lead(t.Context(), e)))
+		mustPut(t, h, "p", constantPolicy(1))
+
+		for _, weight := range []int64{2, 3} {
+			mustPut(t, other, "p", constantPolicy(weight))
+			testenv.NoError(t, e.RotateSecret(t.Context())) // This includes an election.
+			testenv.NoError(t, e.Ready(t.Context()))
+
+			if a := ask(h, engine.Binding{Name: "p"}, 1); a.Weight != weight {
+				t.Errorf("got %v, want the weight %d", a, weight)
+			}
+		}
+	})
+}
+
+// lateStore applies a change even if its caller has given up, as the engine does. It calls giveUp after each change.
+type lateStore struct {
+	*memoryStore
+	giveUp func()
+}
+
+func (s lateStore) Change(ctx context.Context, next func(func(string) string) ([]engine.Entry, error)) error {
+	defer s.giveUp()
+	return errors.Join(s.memoryStore.Change(context.WithoutCancel(ctx), next), ctx.Err())
+}
+
+func TestAnUploadThatIsCancelledDuringItsLastWriteStillRuns(t *testing.T) {
+	t.Parallel()
+	h, store := newHost(t, Config{Engine: Interpreter})
+	mustPut(t, h, "p", constantPolicy(1))
+	ctx, cancel := context.WithCancel(t.Context())
+	testenv.NoError(t, h.Lead(ctx, lateStore{store, cancel}))
+
+	_, _, err := h.Put(ctx, "p", constantPolicy(2), Change{})
+
+	if a := ask(h, engine.Binding{Name: "p"}, 1); err != nil || a.Weight != 2 {
+		t.Errorf("got %v after an upload with the error %v, want the stored version's weight 2", a, err)
+	}
+}
+
+// The machine is so busy that no start in the background ends during 50 calls.
+func TestStartsOfFreshInstancesAreBounded(t *testing.T) {
+	t.Parallel()
+	_, r := newDelayedRunner(t)
+	for round := range 2 {
+		var starts []func()
+		r.background = func(start func()) bool {
+			starts = append(starts, start)
+			return true
+		}
+
+		for range 50 {
+			a := r.answer(&engine.Binding{Isolation: IsolationFresh, Timeout: generousTimeout}, &request{}, false)
+			if a.Weight != 3 {
+				t.Fatalf("got %v, want the weight 3", a)
+			}
+		}
+
+		if len(starts) != 4 {
+			t.Errorf("round %d: got %d concurrent starts, want 4", round, len(starts))
+		}
+		for _, start := range starts {
+			start()
+		}
+	}
+}
+
+func TestShadowsHaveAsManySlotsAndTakeNoneFromEnforcedCalls(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		h, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: time.Hour}}, 4)...)
+		for range 20 {
+			h.askShadow(engine.Binding{Name: "p"}, &request{requested: 1}, Answer{})
+		}
+		synctest.Wait()
+		began := time.Now()
+
+		a := askRunner(r, 1, defaultCallTimeout)
+
+		if took := time.Since(began); a.Weight != 3 || took != 0 {
+			t.Errorf("got %v after %v, want the weight 3 immediately", a, took)
+		}
+		if busy := h.RuntimeStats("p").Busy; busy != 4 {
+			t.Errorf("got %d concurrent calls of the shadow, want 4", busy)
+		}
+		awaitShadows(t, h)
+		if compared := len(decisions(t, h, "p", LogFilter{})); compared != 20 {
+			t.Errorf("got %d compared requests, want 20", compared)
+		}
+	})
+}
+
+// The module loops if it has a configuration, so it passes the trial.
+func TestAnUploadWarnsIfTheCompiledModuleExceedsTheShortestTimeout(t *testing.T) {
+	t.Parallel()
+	module := policyOf(func(m *Builder) [][]byte {
+		configLength := Cat(Const32(0), Const32(0), Call(addImport(m, hostModule, "config_get")), Extend)
+		return [][]byte{configLength, IfZero64, Const64(1), Return, End, Forever, Const64(1)}
+	})
+	for name, c := range map[string]struct {
+		engine  Engine
+		binding engine.Binding
+		want    string
+	}{
+		"slow":        {Compiler, engine.Binding{Config: "x", Timeout: TimeoutMin}, "slow: the module needs more than 20ms"},
+		"fast":        {Compiler, engine.Binding{Timeout: TimeoutMax}, ""},
+		"pinned":      {Compiler, engine.Binding{Config: "x", Version: "12345678"}, ""},
+		"interpreted": {Interpreter, engine.Binding{Config: "x"}, ""},
+	} {
+		h, store := newHost(t, Config{Engine: c.engine})
+		c.binding.Name = "p"
+		store.bind("a", engine.Binding{Name: "p", Timeout: generousTimeout}, engine.Binding{})
+		store.bind("b", c.binding, engine.Binding{})
+
+		warnings := mustPut(t, h, "p", module).Versions[0].Warnings
+
+		if got, _, _ := strings.Cut(strings.Join(warnings, ""), ","); got != c.want {
+			t.Errorf("%s: got the warnings %q, want %q", name, warnings, c.want)
+		}
+	}
+}
