@@ -281,7 +281,7 @@ function Upload({into, policies, semaphores}) {
     if (event.type === "drop") take(event.dataTransfer.files)
   }
   return html`<section>
-    <div class="head"><h2>${into ? "Upload another version" : "Upload"}</h2><p>${into ? "The active version stays active" : "Uploading never binds"}</p></div>
+    <div class="head"><h2>${into ? "Upload another version" : "Upload"}</h2><p>${into ? "without activating it" : "Uploading never binds"}</p></div>
     <div class="drop ${over ? "over-it" : ""}" onDragOver=${drag} onDragLeave=${drag} onDrop=${drag}>
       <p>${chosen ? html`<b>${chosen.name}</b> is ready to upload` : "Drop a .wasm file here, or"}</p>
       <label>Choose a file<input type="file" accept=".wasm,application/wasm" onChange=${choose} /></label>

@@ -155,5 +155,5 @@ func TestTheSceneOfTheScreenshotsShowsTheComparisonOfAShadow(t *testing.T) {
 	s.hold("db", "backup", 1)
 
 	v.waitForText("4 of 4 requests", "Different weight", "Different priority", "Refused, was allowed")
-	v.shoot("shadow", 640)
+	v.shoot("shadow", 545)
 }
