@@ -81,14 +81,14 @@ type request struct {
 
 	// The policy cannot read the following fields.
 
-	// waitEnd is when the request stops waiting for modules and slots. Default: each wait has only its own timeout.
-	waitEnd time.Time
 	// wants are the permits that the request wants of all its semaphores.
 	wants []engine.Want
 	// priority and ttl apply to the request unless the policy sets its own.
 	priority    int
 	ttl         time.Duration
 	observeOnly bool
+	// clientWaits is set if a client has been waiting for the answer since the time in now. See patience.
+	clientWaits bool
 	// definedBy is the semaphore itself, or the template from which it was made.
 	definedBy definer
 	// shadowed is set only while a shadow is asked, which is a policy whose answer is compared but not enforced.

@@ -188,7 +188,7 @@ func (e *entry) decision() Decision {
 // Estimates of memory in bytes, without texts.
 const (
 	// entryBytes includes the entry's request.
-	entryBytes  = 824
+	entryBytes  = 800
 	answerBytes = 250
 	mapBytes    = 350
 	// itemBytes is for each item of a map or a list.

@@ -64,7 +64,7 @@ func (h *Host) askShadowOf(
 	acquire *engine.Acquire, s *engine.Semaphore, policy *engine.Binding, req *request, enforced Answer,
 ) {
 	q := *req
-	q.waitEnd = time.Time{} // No client waits for a shadow.
+	q.clientWaits = false
 	q.shadowed = &shadowed{acquire: *acquire, semaphore: *s}
 	q.shadowed.semaphore.Definition.Policy = *policy
 	h.askShadow(s.Definition.Shadow, &q, enforced)

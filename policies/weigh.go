@@ -18,10 +18,10 @@ const requestWaitMax = 3 * time.Second
 
 // patience returns d, or less if the request's time for waiting ends sooner. The result may be negative.
 func (q *request) patience(d time.Duration) time.Duration {
-	if q.waitEnd.IsZero() {
+	if !q.clientWaits {
 		return d
 	}
-	return min(d, time.Until(q.waitEnd))
+	return min(d, requestWaitMax-time.Since(q.now))
 }
 
 // Weigh asks the policies of a request's semaphores, and returns the request with what they decided. The engine calls
@@ -137,7 +137,7 @@ func (h *Host) newRequest(
 		cost:        acquire.Cost,
 		ttlMax:      ttlMax,
 		now:         now,
-		waitEnd:     now.Add(requestWaitMax),
+		clientWaits: true,
 		wants:       acquire.Wants,
 		priority:    acquire.Priority,
 		ttl:         cmp.Or(acquire.TTL, s.Definition.TTL),
