@@ -197,7 +197,9 @@ func printPut(r *cli.Remote, cmd *cobra.Command, p *client.Policy, version strin
 		}
 	} else {
 		for _, warning := range report.Warnings {
-			cli.Warn(cmd, "%s", parse.Printable(warning))
+			if strings.HasPrefix(warning, policies.WarningSlow) { // Only this one depends on the present bindings.
+				cli.Warn(cmd, "%s", parse.Printable(warning))
+			}
 		}
 	}
 	now := p.Versions[0].SHA256
