@@ -291,12 +291,13 @@ func TestAnUploadWarnsIfTheCompiledModuleExceedsTheShortestTimeout(t *testing.T)
 		configLength := Cat(Const32(0), Const32(0), Call(addImport(m, hostModule, "config_get")), Extend)
 		return [][]byte{configLength, IfZero64, Const64(1), Return, End, Forever, Const64(1)}
 	})
+	const warning = "slow: the module needs more than 20ms"
 	for name, c := range map[string]struct {
 		engine  Engine
 		binding engine.Binding
 		want    string
 	}{
-		"slow":        {Compiler, engine.Binding{Config: "x", Timeout: TimeoutMin}, "slow: the module needs more than 20ms"},
+		"slow":        {Compiler, engine.Binding{Config: "x", Timeout: TimeoutMin}, warning},
 		"fast":        {Compiler, engine.Binding{Timeout: TimeoutMax}, ""},
 		"pinned":      {Compiler, engine.Binding{Config: "x", Version: "12345678"}, ""},
 		"interpreted": {Interpreter, engine.Binding{Config: "x"}, ""},
