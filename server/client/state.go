@@ -175,8 +175,11 @@ func (ch *channel) releaseLate(l *Lease) {
 		ctx:    l.ctx,
 		cancel: l.cancel,
 		done:   make(chan struct{}),
-		// Wait sets the deadline until which the release is repeated.
-		request:       Request{Wait: max(cleanupTime, l.ttl()), Key: l.request.Key, ExclusiveKey: l.request.ExclusiveKey},
+		request: Request{
+			Wait:         max(cleanupTime, l.ttl()), // The release is repeated for this long.
+			Key:          l.request.Key,
+			ExclusiveKey: l.request.ExclusiveKey,
+		},
 		state:         stateReleasingLate,
 		renewalsEnded: true,
 		trustedUntil:  never,
