@@ -244,6 +244,9 @@ func (b *requestBody) Close() error {
 	if b.uncount != nil {
 		b.uncount()
 	}
+	if b.buffer.Len() == 0 {
+		b.buffer = bytes.Buffer{} // This frees the memory that is no longer counted.
+	}
 	b.changed.Broadcast()
 	return nil
 }

@@ -203,7 +203,7 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 // an error, leastTokens replaces the estimate. Any other request pays its estimate, or leastTokens if that is more.
 // So a stream that was estimated at 500 tokens, and breaks off after about 800, pays 800.
 //
-// The result lists the budgets that the response did not report, although it succeeded or delivered output.
+// The result lists the budgets that the response did not report, although the backend has done work.
 func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status int) (missing []string) {
 	failed := s.unsent() || (!s.aborted && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
@@ -217,7 +217,7 @@ func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status i
 		if _, found := used[source.Budget]; found || failed {
 			continue
 		}
-		if !s.aborted || s.response.leastTokens.Output > 0 {
+		if !s.aborted || s.response.workDone {
 			missing = append(missing, source.Budget)
 		}
 		// The estimate assumes the maximum output. A model that failed did not write that much, so it may pay less.

@@ -41,9 +41,9 @@ type Report struct {
 	Wait time.Duration
 	// Cost has, for each budget that Config names, the amount that the request used, or else its estimate.
 	Cost map[string]int64
-	// MissingUsage lists the budgets of Config.Used for which the response reported no amount, although it succeeded or
-	// delivered a model's output. For a WebSocket it also lists the budgets of model tokens, which cannot be counted
-	// there.
+	// MissingUsage lists the budgets of Config.Used for which the response reported no amount, although it succeeded,
+	// delivered output, or lost its caller. For a WebSocket it also lists the budgets of model tokens, which cannot be
+	// counted there.
 	MissingUsage []string
 }
 

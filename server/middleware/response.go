@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"compress/gzip"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -38,10 +39,14 @@ type responseWriter struct {
 	http.ResponseWriter
 	state   *requestState
 	sources []usage.Source
+	// countsTokens means that some budget counts a model's tokens.
+	countsTokens bool
 	// meter is nil until the final status is written.
 	meter    *usage.Meter
 	written  int64
 	hijacked bool
+	// brokenAt is when a write to the caller first failed, or zero.
+	brokenAt time.Time
 
 	// overloadBody has the start of the body, if the status reports an overload.
 	overloadBody []byte
@@ -80,6 +85,7 @@ func (w *responseWriter) begin(status int) {
 	s := w.state
 	s.body.allowPauses()
 	w.meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, s.hideUsage)
+	w.updateAwaitsCost()
 	// Without this, net/http would first wait for the rest of the body, and discard it.
 	if s.request.ProtoMajor == 1 && !s.body.complete() {
 		w.Header().Set("Connection", "close")
@@ -93,14 +99,47 @@ func (w *responseWriter) Write(p []byte) (int, error) {
 	}
 	n, err := w.meter.Write(p)
 	w.written += int64(n)
-	return n, err
+	w.updateAwaitsCost()
+	if err := w.hideDisconnect(err); err != nil {
+		return n, err
+	}
+	return len(p), nil
 }
+
+// updateAwaitsCost sets Exchange.AwaitsCost. The end of an error response matters too, since only a complete error
+// pays no tokens.
+func (w *responseWriter) updateAwaitsCost() {
+	mayBeFree := w.countsTokens && w.status >= http.StatusMultipleChoices
+	w.state.exchange.AwaitsCost.Store(mayBeFree || w.meter.CostAtEnd())
+}
+
+// hideDisconnect takes the result of a write to the caller, and returns what the handler is told. A handler stops at
+// its first error, and a model's reply states its usage last. So while the cost is awaited, a broken connection stays
+// hidden for up to exchange.Linger.
+func (w *responseWriter) hideDisconnect(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case w.hijacked, errors.Is(err, http.ErrNotSupported),
+		errors.Is(err, http.ErrBodyNotAllowed), errors.Is(err, http.ErrContentLength):
+		return err // This is the handler's own mistake.
+	case w.brokenAt.IsZero():
+		w.brokenAt = time.Now()
+	}
+	if w.state.exchange.AwaitsCost.Load() && time.Since(w.brokenAt) < exchange.Linger {
+		return nil
+	}
+	return err
+}
+
+// broken reports whether a write to the caller has failed.
+func (w *responseWriter) broken() bool { return !w.brokenAt.IsZero() }
 
 func (w *responseWriter) Flush() { _ = w.FlushError() }
 
 func (w *responseWriter) FlushError() error {
 	w.begin(http.StatusOK)
-	return http.NewResponseController(w.ResponseWriter).Flush()
+	return w.hideDisconnect(http.NewResponseController(w.ResponseWriter).Flush())
 }
 
 func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
@@ -142,6 +181,8 @@ type responseSummary struct {
 	leastTokens usage.Tokens
 	// modelFailed means that the model's reply has ended in an error.
 	modelFailed bool
+	// workDone means that the backend has probably incurred a cost, even if the request was aborted.
+	workDone bool
 	// cause and retryDelay describe a refusal. Until Limiter.settle, the delay leaves out responseWriter.backoff.
 	cause      usage.Cause
 	retryDelay time.Duration
@@ -165,7 +206,12 @@ func (w *responseWriter) finish() (r responseSummary) {
 		r.cause = max(r.cause, cause)
 		r.retryDelay = cmp.Or(r.retryDelay, min(delay, backoffMax))
 	}
-	r.used = meter.Finish(w.Header(), w.state.aborted)
+	callerLeft := w.broken() || w.state.body.source.Context().Err() != nil
+	replyBrokeOff := w.status == http.StatusOK && meter.CostAtEnd() && !meter.WholeObject()
+	r.workDone = seen.Output > 0 || replyBrokeOff || (callerLeft && w.state.body.complete())
+	// An error may only report that the handler was cancelled, which does not make the call free.
+	onlyUndelivered := callerLeft && meter.WholeObject() && !meter.Failed()
+	r.used = meter.Finish(w.Header(), w.state.aborted && !onlyUndelivered)
 	r.roundedUp = meter.RoundedUp()
 	return r
 }

@@ -2,7 +2,15 @@
 // middleware how far the request got.
 package exchange
 
-import "context"
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+// Linger is how long a response may go on although its caller seems to have left. The rest of the response may state
+// its cost, or the caller may have closed only its sending side, and still be reading.
+const Linger = time.Second
 
 // Result is what became of a request to the upstream.
 type Result int
@@ -18,7 +26,7 @@ const (
 	Complete
 )
 
-// Exchange belongs to the goroutine of a request's handler.
+// Exchange belongs to the goroutine of a request's handler, except for AwaitsCost.
 type Exchange struct {
 	// Permit ends when the permit is lost, but not when the caller leaves. It is nil if the request has no permit.
 	Permit context.Context
@@ -26,6 +34,9 @@ type Exchange struct {
 	Result Result
 	// TimedOut is set by the proxy if the upstream did not respond in time, even if the caller has left by then.
 	TimedOut bool
+	// AwaitsCost is set by the middleware while the request's cost may depend on the rest of a response that is not
+	// a stream.
+	AwaitsCost atomic.Bool
 }
 
 type key struct{}

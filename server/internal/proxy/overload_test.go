@@ -166,12 +166,7 @@ func (f *fleet) expectInUseAfter(d time.Duration, want int) {
 func (p fleetProxy) expectKept(t *testing.T, want int) {
 	t.Helper()
 	synctest.Wait()
-	metrics := httptest.NewRecorder()
-	p.adminHandler().ServeHTTP(metrics, httptest.NewRequest("GET", "/metrics", nil))
-	_, rest, _ := strings.Cut(metrics.Body.String(), "\npermitd_proxy_kept_permits ")
-	if got, _, _ := strings.Cut(rest, "\n"); got != strconv.Itoa(want) {
-		t.Errorf("permitd_proxy_kept_permits is %q, want %d", got, want)
-	}
+	p.expectMetric(t, "kept_permits", want)
 }
 
 func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {

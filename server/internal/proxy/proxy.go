@@ -4,7 +4,6 @@ package proxy
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -82,7 +81,8 @@ func (p *Proxy) Serve(ctx context.Context, listener, admin net.Listener, signals
 		handler = p.limiter.Handler(newUpstream(base, cfg, transport))
 	}
 	server := &http.Server{
-		Handler:                      handler,
+		Handler:                      limitReadsAfter(handler),
+		ConnContext:                  withCallerConn,
 		DisableGeneralOptionsHandler: cfg.ForwardAuth,
 		ReadHeaderTimeout:            time.Minute,
 		IdleTimeout:                  stall.IdleTimeout,
@@ -132,50 +132,4 @@ func newTransport(cfg Config) *http.Transport {
 	transport.IdleConnTimeout = cfg.IdleTimeout
 	transport.HTTP2 = stall.HTTP2()
 	return transport
-}
-
-// sendTimeoutListener gives each write a deadline. A caller that stopped reading would keep its permit for ever, and
-// http.Server.WriteTimeout would end healthy streams.
-type sendTimeoutListener struct {
-	net.Listener
-	timeout time.Duration
-}
-
-func (l sendTimeoutListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return &callerConn{Conn: conn, timeout: l.timeout}, nil
-}
-
-type callerConn struct {
-	net.Conn
-	timeout time.Duration
-	// unread is what net/http had buffered when the connection was hijacked.
-	unread []byte
-}
-
-func (c *callerConn) Write(p []byte) (int, error) {
-	if err := c.SetWriteDeadline(time.Now().Add(c.timeout)); err != nil {
-		return 0, err
-	}
-	return c.Conn.Write(p)
-}
-
-func (c *callerConn) Read(p []byte) (int, error) {
-	if len(c.unread) == 0 {
-		return c.Conn.Read(p)
-	}
-	n := copy(p, c.unread)
-	c.unread = c.unread[n:]
-	return n, nil
-}
-
-// CloseWrite lets half-closes pass through a tunnel, and an early response reach a caller that is still sending.
-func (c *callerConn) CloseWrite() error {
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
-		return tcp.CloseWrite()
-	}
-	return errors.ErrUnsupported
 }

@@ -427,6 +427,32 @@ func TestNoCallerGetsAnHTTP2TunnelPastTheLimit(t *testing.T) {
 	}
 }
 
+// HTTP/2 has no upgrades, so only the offer of a WebSocket makes the proxy use HTTP/1.1 with such an upstream.
+func TestAnOfferToUpgradeIsDroppedIfItCannotPass(t *testing.T) {
+	t.Parallel()
+	echo := func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "offer=%s body=%s.", r.Header.Get("Upgrade"), must(io.ReadAll(r.Body)))
+	}
+	for _, http2 := range []bool{false, true} {
+		f := start(t, serveTLS(t, http2, echo).URL)
+		for offer, passes := range map[string]bool{
+			"TLS/1.2": false, "tls/1.3, HTTP/1.1": false, "echo, TLS": false, "HTTP/2.0": false,
+			"SPDY/3.1": !http2, "mytls": !http2, "websocket": true,
+		} {
+			for _, body := range []string{"", "text"} {
+				want := "offer= body=" + body + "."
+				if passes {
+					want = "offer=" + offer + " body=" + body + "."
+				}
+				got := withLength("POST /", "Connection: Upgrade\nUpgrade: "+offer+"\n", body).transcript(f.url)
+				if !strings.Contains(got, want) {
+					t.Errorf("%s, with HTTP/2 %v: got %q, want %q in it", offer, http2, got, want)
+				}
+			}
+		}
+	}
+}
+
 func TestABudgetThatCountsAnotherCostIsNotReportedWithItsEstimate(t *testing.T) {
 	t.Parallel()
 	f := start(t, serve(t, scripted), withModelLimits)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net/http"
@@ -26,7 +27,11 @@ var unprocessedError = regexp.MustCompile(
 	`^http2: Transport: cannot retry err \[[^\]]*(graceful shutdown GOAWAY|REFUSED_STREAM)` +
 		`|^net/http: cannot rewind body`)
 
-// resender sends a request again if an HTTP/2 upstream says that it has not processed it.
+// upgradeError matches the error with which net/http refuses to send an offer to upgrade over HTTP/2.
+var upgradeError = regexp.MustCompile(`^http2: invalid (Upgrade|Connection) request header`)
+
+// resender sends a request again if an HTTP/2 upstream says that it has not processed it. It also drops an offer to
+// upgrade once the connection turns out to use HTTP/2, which has no upgrades.
 //
 // Request.GetBody is no alternative. With it, net/http also repeats a POST after a PROTOCOL_ERROR, and after any broken
 // connection if the POST has an Idempotency-Key. Such a request may have been processed, and would run twice on one
@@ -36,16 +41,34 @@ type resender struct{ transport http.RoundTripper }
 // RoundTrip changes r, which is ReverseProxy's own copy of the request.
 func (s resender) RoundTrip(r *http.Request) (*http.Response, error) {
 	resend.Prevent(r.Header)
-	// net/http itself resends a request without a body, and uses HTTP/2 only over TLS.
-	if r.Body == nil || r.URL.Scheme != "https" {
+	if r.URL.Scheme != "https" { // net/http uses HTTP/2 only over TLS.
 		return s.transport.RoundTrip(r)
 	}
 	body := &keptBody{source: r.Body}
+	response, err := s.sendUntilProcessed(r, body)
+	if err != nil && upgradeError.MatchString(err.Error()) {
+		dropUpgrade(r.Header)
+		return s.sendUntilProcessed(r, body)
+	}
+	return response, err
+}
+
+func (s resender) sendUntilProcessed(r *http.Request, body *keptBody) (*http.Response, error) {
+	if r.Body == nil { // net/http itself resends such a request.
+		return s.transport.RoundTrip(r)
+	}
 	for attempt := 1; ; attempt++ {
 		out := *r
-		out.Body = io.NopCloser(&keptReader{body: body}) // ReverseProxy closes the source
+		upload, endUpload := context.WithCancel(context.Background())
+		out.Body = &keptReader{body: body, onClose: endUpload}
 		response, err := s.transport.RoundTrip(&out)
-		wasUnprocessed := err != nil && unprocessedError.MatchString(err.Error())
+		if err == nil {
+			// HTTP/2 ends a response only after closing the request's body has interrupted the wait for the caller.
+			// No other attempt needs the body now, so that close may reach it.
+			context.AfterFunc(upload, func() { _ = r.Body.Close() })
+			return response, nil
+		}
+		wasUnprocessed := unprocessedError.MatchString(err.Error())
 		if !wasUnprocessed || attempt == attemptsMax || r.Context().Err() != nil || !body.whole() {
 			return response, err
 		}
@@ -71,8 +94,14 @@ func (b *keptBody) whole() bool {
 
 // keptReader reads a keptBody from its start.
 type keptReader struct {
-	body   *keptBody
-	offset int64
+	body    *keptBody
+	offset  int64
+	onClose func()
+}
+
+func (r *keptReader) Close() error {
+	r.onClose()
+	return nil
 }
 
 func (r *keptReader) Read(p []byte) (n int, err error) {

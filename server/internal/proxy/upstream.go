@@ -13,6 +13,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,12 +24,12 @@ import (
 	"github.com/permitd/permitd/server/middleware"
 )
 
-// halfCloseLinger is how long a response is still forwarded if its caller seemed to have left before the response
-// began. Such a caller may have closed only its sending side, and still be reading.
-const halfCloseLinger = time.Second
+// httpTunnelOffer matches an Upgrade header that offers HTTP/2 or TLS. Such a tunnel would carry any number of requests
+// on one permit.
+var httpTunnelOffer = regexp.MustCompile(`(?i)h2c|(^|,)\s*(h2|http|tls)\s*(/|,|$)`)
 
-// upstream passes requests on as they are, apart from Host, the X-Forwarded headers and offers of HTTP/2. It must run
-// behind the middleware.
+// upstream passes requests on as they are, apart from Host, the X-Forwarded headers and some offers to upgrade.
+// It must run behind the middleware.
 type upstream struct {
 	cfg Config
 	// stopped is cancelled when the proxy aborts all requests.
@@ -68,7 +69,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			// request to the upstream at once, even during awaitFinish.
 			defer context.AfterFunc(e.Permit, cancel)()
 			defer context.AfterFunc(u.stopped, cancel)()
-			u.awaitFinish(detached, responseBegun)
+			u.awaitFinish(detached, e, responseBegun)
 			cancel()
 		})
 		defer stopWatching()
@@ -107,13 +108,15 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // awaitFinish is called when the caller has left, and returns when the request to the upstream should be cancelled.
-// That is at once if the response has already begun. Otherwise it waits up to FinishTimeout for the response, which is
-// the only sign that the upstream has done its work. It then allows halfCloseLinger for forwarding the response.
+// It waits up to FinishTimeout for the response, which is the only sign that the upstream has done its work. It then
+// allows exchange.Linger for the body. A response that has already begun gets that time only if its cost is awaited.
 // If the caller has left during its upload, the request fails by itself, which ends ctx.
-func (u *upstream) awaitFinish(ctx context.Context, responseBegun <-chan struct{}) {
+func (u *upstream) awaitFinish(ctx context.Context, e *exchange.Exchange, responseBegun <-chan struct{}) {
 	select {
 	case <-responseBegun:
-		return
+		if !e.AwaitsCost.Load() {
+			return
+		}
 	default:
 	}
 	select {
@@ -124,7 +127,7 @@ func (u *upstream) awaitFinish(ctx context.Context, responseBegun <-chan struct{
 	case <-responseBegun:
 		select {
 		case <-ctx.Done():
-		case <-time.After(halfCloseLinger):
+		case <-time.After(exchange.Linger):
 		}
 	}
 }
@@ -138,10 +141,11 @@ func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 	if u.cfg.PreserveHost {
 		r.Out.Host = r.In.Host
 	}
-	// An h2c tunnel would carry any number of requests.
-	if strings.Contains(strings.ToLower(r.Out.Header.Get("Upgrade")), "h2c") {
-		r.Out.Header.Del("Upgrade")
-		r.Out.Header.Del("Connection")
+	if r.Out.Body != nil {
+		r.Out.Body = r.In.Body // Closing ReverseProxy's wrapper would not interrupt a pending read.
+	}
+	if httpTunnelOffer.MatchString(r.Out.Header.Get("Upgrade")) {
+		dropUpgrade(r.Out.Header)
 	}
 	r.Out.Header["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
@@ -151,6 +155,12 @@ func (u *upstream) rewrite(r *httputil.ProxyRequest) {
 			r.Out.Header[name] = values
 		}
 	}
+}
+
+// dropUpgrade removes the offer to switch protocols from the header of a request to the upstream.
+func dropUpgrade(h http.Header) {
+	h.Del("Upgrade")
+	h.Del("Connection")
 }
 
 // relocate rewrites location, a URL in the response to the request out, so that it leads to the proxy. Say upstream is

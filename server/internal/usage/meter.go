@@ -15,6 +15,7 @@ import (
 	"math"
 	"mime"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -49,6 +50,11 @@ type Meter struct {
 	// used has the last amount that a complete document has reported for each budget. pending has the amounts of the
 	// current document, which count only once that document is complete.
 	used, pending map[string]float64
+	// documents counts the complete documents, and lastIsObject describes the latest of them.
+	documents    int
+	lastIsObject bool
+	// costInTrailer means that the response has announced a trailer, and lacks a header that a source names.
+	costInTrailer bool
 
 	// line has the first bytes of the current line, enough to recognise dataField.
 	line []byte
@@ -73,6 +79,8 @@ func NewMeter(out io.Writer, h http.Header, outEncoding string, sources []Source
 	m := &Meter{out: out, sources: sources, used: map[string]float64{}, pending: map[string]float64{}}
 	m.reply = reply{counts: map[string]int64{}, sums: map[string]int64{}}
 	m.scanner.visit = m.visit
+	m.costInTrailer = h.Get("Trailer") != "" &&
+		slices.ContainsFunc(sources, func(s Source) bool { return s.header != "" && h.Get(s.header) == "" })
 	encoding := h.Get("Content-Encoding")
 	switch mediaType, _, _ := mime.ParseMediaType(h.Get("Content-Type")); {
 	// A compressed body cannot be searched.
@@ -96,6 +104,8 @@ func (m *Meter) visit(v value) {
 	m.reply.visit(v)
 	if len(v.path) == 0 { // The document is complete.
 		maps.Copy(m.used, m.pending)
+		m.documents++
+		m.lastIsObject = v.object
 		return
 	}
 	for _, s := range m.sources {
@@ -196,6 +206,22 @@ func (m *Meter) hold(p []byte, eventEnded bool) (err error) {
 
 // Final reports whether the response is the stream of a model, and its last event or an error has passed.
 func (m *Meter) Final() bool { return (m.reply.final || m.reply.failed) && m.framing != framingWhole }
+
+// CostAtEnd reports whether the response is not a stream, and may state its cost as late as its last byte. Whatever the
+// Content-Type says, a body is a stream if it has several documents, or is an array, as Gemini's can be.
+func (m *Meter) CostAtEnd() bool {
+	if m.framing != framingWhole || m.scanner.stopped {
+		return m.costInTrailer && m.framing != framingLines && m.framing != framingEvents
+	}
+	open := m.scanner.open
+	inFirstObject := m.documents == 0 && (len(open) == 0 || open[0].object)
+	return inFirstObject || m.WholeObject()
+}
+
+// WholeObject reports whether the body so far is one complete JSON object.
+func (m *Meter) WholeObject() bool {
+	return m.framing == framingWhole && m.documents == 1 && m.lastIsObject && len(m.scanner.open) == 0
+}
 
 // Failed reports whether the response is the reply of a model, and has ended in an error.
 func (m *Meter) Failed() bool { return m.reply.failed }
