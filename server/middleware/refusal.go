@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/phrase"
 	"github.com/permitd/permitd/server/internal/ratelimit"
 	"github.com/permitd/permitd/server/internal/usage"
 )
@@ -78,7 +79,7 @@ func (l *Limiter) refusalFor(s *requestState, err error) (refusal, Outcome) {
 
 // detailForCallers returns the detail of a refusal without the advice that only an operator can follow.
 func detailForCallers(p *client.Problem) string {
-	detail := strings.TrimSuffix(p.Detail, "; raise the timeout to wait longer")
+	detail := strings.TrimSuffix(p.Detail, phrase.RaiseTimeout)
 	if at := strings.LastIndex(detail, "; "); at >= 0 && strings.Contains(detail[at:], "`permitd ") {
 		detail = detail[:at]
 	}

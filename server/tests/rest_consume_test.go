@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/servertest"
@@ -205,4 +206,26 @@ func TestARefusedConsumeOnTheChannelHasTheStatus429(t *testing.T) {
 	w.Expect("welcome")
 	w.Send(`{"type":"consume","ref":"1","semaphore":"db"}`)
 	assert.HasFields(t, w.Expect("refused"), message{"status": 429.0, "kind": "no_permit"})
+}
+
+// A limit, which an acquire is advised to name, would let every consume pass.
+func TestAConsumeOfAnUnknownNameAdvisesARate(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		const definition = `{"budgets":{"requests":{"rate":"10/s"}}}`
+		s := servertest.ServeOnVirtualTime(t)
+		w := s.Open()
+		var one, several message
+		assert.MustUnmarshal(t, s.ExpectStatus(404, "POST", db+"/consume", ""), &one)
+		assert.MustUnmarshal(t, s.ExpectStatus(404, "POST", "/v1/consume", `{"permits":{"db":1}}`), &several)
+		w.Send(`{"type":"consume","ref":"1","semaphore":"db"}`)
+		for _, problem := range []message{one, several, w.Expect("refused")} {
+			assert.Contains(t, fmt.Sprint(problem["detail"]), "there is no semaphore db; declare it with a rate")
+			assert.Contains(t, fmt.Sprint(problem["detail"]), definition)
+		}
+
+		s.ExpectStatus(201, "PUT", db, definition)
+		s.ExpectStatus(200, "POST", db+"/consume", "cost.requests=10")
+		s.ExpectStatus(429, "POST", db+"/consume", "")
+	})
 }

@@ -50,6 +50,8 @@ func TestSemaphoresAndLeasesFromTheCommandLine(t *testing.T) {
 		{"delete db --yes", 64, "semaphore_in_use: db is in use; release its leases first, " +
 			"or end them with --break, although their holders may still be working"},
 		{"break db 123", 64, "db has no lease 123"},
+		{"revoke db nightly --yes", 64, "db has no lease nightly; permitd ps db lists them"},
+		{"break db nightly --yes", 64, "db has no lease nightly; permitd ps db lists them"},
 		{"renew 123", 64, "permitd break ends a lease by its id"},
 		{"events db", 0, "\tsemaphore_changed\tdb\t\tlimit 5 → 4\n"},
 		{"release LEASE", 0, ""},

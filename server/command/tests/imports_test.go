@@ -23,7 +23,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
 		redis, bolt     = "github.com/redis/go-redis", "go.etcd.io/bbolt"
 		metrics         = "github.com/prometheus/client_golang"
-		callopt         = "server/internal/callopt"
+		callopt, phrase = "server/internal/callopt", "server/internal/phrase"
 		batch, textfile = "server/internal/batch", "server/internal/textfile"
 		stall, resend   = "server/internal/stall", "server/internal/resend"
 	)
@@ -88,6 +88,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		},
 		batch:           {own},
 		callopt:         {own},
+		phrase:          {own},
 		resend:          {own},
 		stall:           {own},
 		textfile:        {own},
@@ -107,7 +108,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			t.Errorf("there is no package %s", name)
 		}
 		for _, dep := range deps {
-			shared := dep == own+batch || dep == own+stall || dep == own+textfile || dep == own+callopt || dep == own+resend
+			shared := slices.Contains([]string{batch, callopt, phrase, resend, stall, textfile}, strings.TrimPrefix(dep, own))
 			if name == "server/client" && shared {
 				continue
 			}

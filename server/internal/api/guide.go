@@ -95,6 +95,19 @@ func PathNotFound(r *http.Request) *Problem {
 	return NewProblem(KindNotFound, "path not found; %s; %s", slashes, RouteAdvice(r))
 }
 
+// WithRateAdvice rewords the error of a consume whose semaphore is unknown, and returns any other err as it is.
+// The engine advises a limit, which would let every consume pass.
+func WithRateAdvice(err error) error {
+	e, ok := errors.AsType[*engine.Error](err)
+	if !ok || e.Kind != rules.ErrUnknownSemaphore.Kind {
+		return err
+	}
+	advised := *e
+	advised.Detail = fmt.Sprintf("there is no semaphore %s; declare it with a rate, as by PUT /v1/semaphores/{name} "+
+		`with {"budgets":{"requests":{"rate":"10/s"}}}; see /docs/rates`, e.Semaphore)
+	return &advised
+}
+
 // WithAdvice adds the right call to an error of the request r, where the error alone would not lead to it.
 func WithAdvice(r *http.Request, err error) error {
 	if e, ok := errors.AsType[*policies.Refusal](err); ok && e.Stage == wasm.StageHeader {
@@ -106,6 +119,9 @@ func WithAdvice(r *http.Request, err error) error {
 		}
 	}
 	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
+		if path.Base(r.Pattern) == "consume" {
+			return WithRateAdvice(e)
+		}
 		if r.Method == http.MethodPatch { // The engine's advice, to name a limit, helps only an acquire.
 			advised := *e
 			advised.Detail = fmt.Sprintf("there is no semaphore %s; `permitd create` or %s", e.Semaphore, HowToCreate)
@@ -113,7 +129,7 @@ func WithAdvice(r *http.Request, err error) error {
 		}
 	}
 	e, ok := errors.AsType[*params.Error](err)
-	if ok && strings.HasPrefix(e.Detail, "limit must be at least 1") {
+	if ok && e.Field == "limit" && errors.Is(e.Cause, errBelowOne) {
 		return BadRequest(e.Field, "%s; to stop all grants, pause the semaphore", e.Detail)
 	}
 	if !ok || !e.Unknown {

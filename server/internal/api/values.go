@@ -99,11 +99,14 @@ func (a *Amount) UnmarshalJSON(text []byte) error {
 		n += int(*a)
 	}
 	if n < 1 {
-		return params.ValueError(fmt.Sprintf("at least 1, not %d", n))
+		return errors.Join(errBelowOne, params.ValueError(fmt.Sprintf("at least 1, not %d", n)))
 	}
 	*a = Amount(n)
 	return nil
 }
+
+// errBelowOne marks the error of an Amount that is 0 or negative.
+var errBelowOne = errors.New("the amount is too low")
 
 // Costs has an amount for each budget. A null amount is refused: JavaScript encodes NaN as null, so a caller's
 // miscalculation would otherwise make the request free.

@@ -161,7 +161,10 @@ func (c *channel) consume(m *api.ConsumeMessage) error {
 		return err
 	}
 	const autoRenew = false
-	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
+	onEvent := func(e engine.Event) {
+		e.Failed = api.WithRateAdvice(e.Failed)
+		c.handleEvent(r, e)
+	}
 	r.inEngine = c.hub.requestPermits(context.Background(), acquire, m.Place, autoRenew, onEvent)
 	return nil
 }

@@ -33,6 +33,8 @@ type Error struct {
 	Detail string
 	// Unknown says that the request has no field of the name Field.
 	Unknown bool
+	// Cause is the error of the field's own UnmarshalJSON, or nil.
+	Cause error
 }
 
 func (e *Error) Error() string { return e.Detail }
@@ -313,7 +315,7 @@ func Explain(err error) error {
 		case errors.Is(e.Err, json.ErrUnknownName):
 			return unknownField(field, e.GoType)
 		case isValueError:
-			return badRequest(field, "%s must be %s", field, string(expected))
+			return &Error{Field: field, Detail: fmt.Sprintf("%s must be %s", field, expected), Cause: e.Err}
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
 			return badRequest(field, "%s must be %s, not %.64s", field, describeValue(e.GoType), e.JSONValue)
 		case e.GoType != nil && field != "":

@@ -61,7 +61,7 @@ func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 		"the `attribute` that names the tenant, or user; the tenant with the fewest permits is served next")
 	add("share-max", number,
 		"the `number` of permits that one tenant may have (default: no limit)")
-	cli.FuncFlag(flags, "share-override",
+	cli.RepeatableFlag(flags, "share-override",
 		"`TENANT=PERMITS` replaces --share-max for one tenant; may be repeated",
 		fields.entrySetter("share_overrides", number))
 	fields.addBudgetFlags(flags)
@@ -175,7 +175,7 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 // addBudgetFlags adds the flags for budgets and share_budgets.
 func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	add := func(name string, set func(string) error, usage string) {
-		cli.FuncFlag(flags, name, usage+"; may be repeated", set)
+		cli.RepeatableFlag(flags, name, usage+"; may be repeated", set)
 	}
 	cli.FuncFlag(flags, "rate",
 		"allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE",

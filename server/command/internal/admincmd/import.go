@@ -52,6 +52,7 @@ Repeating it changes nothing. Errors have line numbers: syntax and spelling erro
 				differs = true
 				fmt.Fprintln(cmd.OutOrStdout(), parse.Printable(hideImpliedLimit(cmd.OutOrStdout(), change)))
 			}
+			im.HideImpliedLimit = cli.IsTerminal(cmd.ErrOrStderr())
 			im.Warn = cli.WarnerOf(cmd)
 			r.Log = cli.WarningLog(im.ForwardWarning)
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {

@@ -92,7 +92,7 @@ func NewRelease() *cobra.Command {
 		},
 	}
 	cmd.Flags().IntVar(&options.Keep, "keep", 0, "permits to keep")
-	cli.FuncFlag(cmd.Flags(), "used",
+	cli.RepeatableFlag(cmd.Flags(), "used",
 		"`BUDGET=AMOUNT` that the work really cost; may be repeated",
 		cli.AmountsFlag(&options.Used))
 	cmd.Flags().DurationVar(&options.Backoff, "backoff", 0,

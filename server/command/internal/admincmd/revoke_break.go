@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -85,6 +86,7 @@ func endCommand(
 				}
 				l, err := end(c, ctx, args[0], args[1], reason)
 				if err != nil {
+					explainWrongID(err, args[0], args[1])
 					return err
 				}
 				if r.JSON {
@@ -102,6 +104,24 @@ func endCommand(
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// leaseID matches the id of a lease, alone or at the start of a lease string.
+var leaseID = regexp.MustCompile(`^[0-9a-z]{16}(\.|$)`)
+
+// explainWrongID rewords the error unknown_lease in place, if id is something else, such as a holder's name. The server
+// would suggest that the lease was lost.
+func explainWrongID(err error, semaphore, id string) {
+	p, ok := errors.AsType[*client.Problem](err)
+	if ok && p.Kind == client.KindUnknownLease && !leaseID.MatchString(id) {
+		p.Detail = noSuchLease(semaphore, id)
+	}
+}
+
+// noSuchLease says where to find the right id. It leaves out the secret of a lease string.
+func noSuchLease(semaphore, id string) string {
+	id, _, _ = strings.Cut(id, ".")
+	return fmt.Sprintf("%s has no lease %s; %s lists them with their ids", semaphore, id, cmdline.Format("ps", semaphore))
 }
 
 // printRevoked prints when the permits of a revoked lease are free at the latest, and how to have them sooner.
@@ -145,8 +165,7 @@ func holderQuestion(ctx context.Context, c *client.Client, semaphore, id string)
 				l.Holder, l.Address, semaphore, parse.FormatAge(cli.Millis(l.AgeMS))), nil
 		}
 	}
-	return "", cli.ExitWith(cli.ExitUsage,
-		fmt.Errorf("%s has no lease %s; %s lists them", semaphore, id, cmdline.Format("ps", semaphore)))
+	return "", cli.ExitWith(cli.ExitUsage, errors.New(noSuchLease(semaphore, id)))
 }
 
 // waiterQuestion returns the question whether to remove the waiter id, or "" if it does not wait for the semaphore.

@@ -17,11 +17,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
+	"github.com/permitd/permitd/server/internal/phrase"
 )
 
 // ErrorText returns the text of a command's error. It hides passwords, and adds advice on what to do if the error has
@@ -38,16 +38,20 @@ func ErrorText(cmd *cobra.Command, args []string, err error) string {
 		return text + "; pass the CA certificate with --ca or PERMITD_CA"
 	}
 	if refusedBy(err) != "" {
-		text = strings.TrimPrefix(text, "no answer in time: ")
+		text = strings.TrimPrefix(text, phrase.NoAnswer)
 	}
 	if refusedBy(err) == ListenDefault {
 		return text + "\n" + serveHint
 	}
-	// A semaphore with only a rate has the limit LimitMax. In the error of an import, that number would puzzle people.
-	if IsTerminal(cmd.ErrOrStderr()) {
-		return strings.ReplaceAll(text, fmt.Sprint("the limit stays ", semaphore.LimitMax), "the limit stays as it is")
-	}
 	return text
+}
+
+// ListenError is the error of a command that cannot listen on the address of a flag, such as "--listen".
+func ListenError(flag string, err error) error {
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return Misconfigured("%s: %w; choose another port with %[1]s", flag, err)
+	}
+	return Misconfigured("%s: %w", flag, err)
 }
 
 // isUntrustedCertificate reports whether a certificate was refused for another reason than its dates or its host. On

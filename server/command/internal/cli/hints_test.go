@@ -83,3 +83,13 @@ func TestOnlyAnUntrustedCertificateGetsTheHintToPassItsCA(t *testing.T) {
 		}
 	}
 }
+
+func TestATakenPortNamesTheFlagThatChoosesAnother(t *testing.T) {
+	t.Parallel()
+	for cause, wantHint := range map[error]bool{syscall.EADDRINUSE: true, syscall.EACCES: false} {
+		got := ListenError("--admin-listen", os.NewSyscallError("bind", cause)).Error()
+		if strings.HasSuffix(got, "; choose another port with --admin-listen") != wantHint {
+			t.Errorf("got %q, want the hint: %v", got, wantHint)
+		}
+	}
+}

@@ -33,7 +33,7 @@ func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]stri
 		"name of a group; this request replaces the older waiters of the group")
 	flags.BoolVar(&r.SupersedeHolders, "supersede-holders", false,
 		"also tell the holders of the --supersede group to stop, and wait until they have stopped")
-	FuncFlag(flags, "cost",
+	RepeatableFlag(flags, "cost",
 		"what the work is expected to take from a budget, as `BUDGET=AMOUNT`; "+
 			"may be repeated (default: 1 of each budget)",
 		AmountsFlag(&r.Cost))

@@ -30,7 +30,9 @@ func UseParsers(cmd *cobra.Command) {
 			}
 		}
 		// A flag that takes only one value records its uses, so that WarnOfFlags can warn of a repetition.
-		if _, list := f.Value.(pflag.SliceValue); !list && !strings.Contains(f.Usage, "may be repeated") {
+		switch f.Value.(type) {
+		case pflag.SliceValue, repeatableValue:
+		default:
 			f.Value = &singleValue{Value: f.Value}
 		}
 	})
@@ -103,4 +105,14 @@ func FuncFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) 
 		}
 		return set(text)
 	})
+}
+
+// repeatableValue marks the value of a flag of which every use counts.
+type repeatableValue struct{ pflag.Value }
+
+// RepeatableFlag is FuncFlag for a flag that may be given several times.
+func RepeatableFlag(flags *pflag.FlagSet, name, usage string, add func(string) error) {
+	FuncFlag(flags, name, usage, add)
+	flag := flags.Lookup(name)
+	flag.Value = repeatableValue{flag.Value}
 }

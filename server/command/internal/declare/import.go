@@ -20,6 +20,9 @@ type Importer struct {
 	Lower bool
 	// LowerFlag is how the user sets Lower, for the error that asks for it.
 	LowerFlag string
+	// HideImpliedLimit keeps that error from stating semaphore.LimitMax, which is the limit of a semaphore with only a
+	// rate. The number would puzzle people.
+	HideImpliedLimit bool
 	// Prune removes what the file lacks.
 	Prune bool
 	// Prefix restricts Prune to the names that begin with it.
@@ -105,8 +108,12 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	problems.OnlyLimits = problems.all == nil
 	for _, e := range entries {
 		if e.refusedLimit > 0 {
-			err := invalid("the limit stays %d; %s lowers it to %d, which can delay or refuse callers",
-				e.before.Limit, im.LowerFlag, e.refusedLimit)
+			kept := strconv.Itoa(e.before.Limit)
+			if im.HideImpliedLimit && e.before.Limit == semaphore.LimitMax {
+				kept = "as it is"
+			}
+			err := invalid("the limit stays %s; %s lowers it to %d, which can delay or refuse callers",
+				kept, im.LowerFlag, e.refusedLimit)
 			problems.add(err, e.section, e.name, "limit")
 		}
 	}

@@ -85,7 +85,7 @@ func newPolicyEval() *cobra.Command {
 	flags.IntVar(&available, "available", 0, "permits that are free (default: the limit)")
 	flags.IntVar(&q.Waiting, "waiting", 0, "how many wait")
 	flags.StringArrayVar(&attributes, "attr", nil, "KEY=VALUE of the client; may be repeated")
-	cli.FuncFlag(flags, "cost", "`BUDGET=AMOUNT` that the request declares as its cost; may be repeated",
+	cli.RepeatableFlag(flags, "cost", "`BUDGET=AMOUNT` that the request declares as its cost; may be repeated",
 		cli.AmountsFlag(&q.Cost))
 	addConfigFlags(flags, &q.Config, &file)
 	flags.BoolVar(&r.JSON, "json", false, "print JSON")

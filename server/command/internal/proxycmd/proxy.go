@@ -72,7 +72,7 @@ func (o *proxyOptions) addFlags(cmd *cobra.Command) {
 			flags.AddFlag(f)
 		}
 	})
-	cli.FuncFlag(flags, "cost",
+	cli.RepeatableFlag(flags, "cost",
 		"what a request costs, as `BUDGET=AMOUNT`, or BUDGET=llm[:input|:output] to estimate its tokens; "+
 			"may be repeated (default: 1 of each budget)",
 		o.addCosts)
@@ -300,13 +300,13 @@ func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
 	defer signal.Stop(signals)
 	listener, err := net.Listen("tcp", o.listen)
 	if err != nil {
-		return cli.Misconfigured("--listen: %w", err)
+		return cli.ListenError("--listen", err)
 	}
 	var admin net.Listener
 	if o.adminListen != "" {
 		if admin, err = net.Listen("tcp", o.adminListen); err != nil {
 			_ = listener.Close()
-			return cli.Misconfigured("--admin-listen: %w", err)
+			return cli.ListenError("--admin-listen", err)
 		}
 	}
 	// On a terminal, the warnings of the start come before the announcement.

@@ -170,7 +170,7 @@ func (s *serveOptions) openListener() (*net.TCPListener, error) {
 	}
 	l, err := net.ListenTCP("tcp", addr)
 	if err != nil {
-		return nil, cli.Misconfigured("--listen: %w", err)
+		return nil, cli.ListenError("--listen", err)
 	}
 	return l, nil
 }
