@@ -122,7 +122,9 @@ type tallies map[string]tally
 func (ts tallies) tallyOf(label string) tally {
 	if ts[label] == nil {
 		// The counters start at 0, or a rate would miss their first increase.
-		ts[label] = tally{{acquiresTotal, "granted"}: 0, {lostTotal, rules.EndExpired}: 0}
+		ts[label] = tally{
+			{acquiresTotal, "granted"}: 0, {acquiresTotal, kindNoPermit}: 0, {lostTotal, rules.EndExpired}: 0,
+		}
 	}
 	return ts[label]
 }

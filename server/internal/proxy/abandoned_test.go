@@ -115,9 +115,9 @@ func TestACallerThatLeftPaysTheUsageOfAPlainReply(t *testing.T) {
 			reply: abandonedReply{begins: late, pieces: []string{filler, filler}, trailer: "42"},
 			used:  "header:X-Tokens", cost: 42,
 		},
-		"a handler that reports its cancellation": {
+		"a cancelled handler's error pays the input": {
 			reply: abandonedReply{begins: late, status: 502, pieces: []string{`{"error":"cancelled"}`}},
-			only:  "middleware", cost: 100, missing: 1,
+			only:  "middleware", cost: 1, missing: 1,
 		},
 		"an error page": {
 			reply: abandonedReply{begins: late, status: 500, pieces: []string{filler, filler}}, only: "proxy",
