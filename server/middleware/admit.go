@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 const (
@@ -126,6 +127,7 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	caller := s.request.Context()
 	// The lease's context derives from ctx, and outlives the caller.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
+	s.markUnused = func() { cancel(callopt.ErrUnused) }
 	timeout := time.AfterFunc(l.cfg.UnavailableAfter, func() { cancel(client.ErrUnavailable) })
 	defer timeout.Stop()
 
@@ -135,7 +137,7 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	watchCaller := func() {
 		watching.Do(func() {
 			s.body.start()
-			stopWatching = context.AfterFunc(caller, func() { cancel(caller.Err()) })
+			stopWatching = context.AfterFunc(caller, s.markUnused)
 		})
 	}
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()

@@ -29,7 +29,7 @@ const (
 	Invalid Outcome = "invalid"
 	// Unavailable means that permitd cannot be used.
 	Unavailable Outcome = "unavailable"
-	// Left means that the caller left while it waited.
+	// Left means that the caller left while it waited. Such a request pays nothing.
 	Left Outcome = "left"
 )
 
