@@ -3,7 +3,6 @@ package tests
 import (
 	"fmt"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -134,7 +133,7 @@ func TestPollersThatNeverReturnDelayTheNextWaiterByOneStay(t *testing.T) {
 		metrics := s.ExpectStatus(200, "GET", "/metrics", "")
 		assert.Contains(t, metrics, `permitd_leases_lost_total{reason="uncollected",semaphore="db"} 20`,
 			`permitd_leases_lost_total{reason="expired",semaphore="db"} 0`)
-		assert.Equal(t, "a poll counts as refused", strings.Contains(metrics, `outcome="no_permit"`), false)
+		assert.Contains(t, metrics, `permitd_acquires_total{outcome="no_permit",semaphore="db"} 0`)
 	})
 }
 

@@ -108,8 +108,8 @@ func TestImportsGoOneWay(t *testing.T) {
 			t.Errorf("there is no package %s", name)
 		}
 		for _, dep := range deps {
-			shared := slices.Contains([]string{batch, callopt, phrase, resend, stall, textfile}, strings.TrimPrefix(dep, own))
-			if name == "server/client" && shared {
+			shared := []string{batch, callopt, phrase, resend, stall, textfile}
+			if name == "server/client" && slices.Contains(shared, strings.TrimPrefix(dep, own)) {
 				continue
 			}
 			includesDep := func(tree string) bool {
