@@ -29,7 +29,7 @@ import (
 //	a bundle's subqueues                                         updateBundle
 //	a share's permits, tag, own budgets or reservations of them  updateCandidate, with the share's subqueue
 //	the own budgets of several shares, or ObserveOnly            updateShareCandidates
-//	the time or a balance, before the order of shares is used    recallAside, then chooseShareOrder
+//	the time or a balance, before the order of shares is used    chooseShareOrder
 //	the definition of share budgets, or a template               ledger.Redefine
 //
 //	a field of semaphoreRecord                                   markSemaphoreDirty

@@ -62,7 +62,7 @@ func (s *State) stepAside(sem *semaphore, r *request) {
 }
 
 // recallAside makes candidates again of the requests that stand aside, if the quotas can pay them now. It sets the
-// alarm for the others. Call it before deciding whose turn it is.
+// alarm for the others. Whatever can raise a quota has the queue served, so only serve calls this.
 func (s *State) recallAside(sem *semaphore) {
 	for _, r := range slices.Backward(sem.queue.aside) { // endAside moves only the elements behind r.
 		if ready := sem.quotasReadyAt(r); ready > s.now && !sem.observeOnlyFor(r) {
