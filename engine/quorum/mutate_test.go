@@ -24,6 +24,7 @@ var planted = []struct{ name, file, right, wrong string }{
 	{"an oversized batch is sent forever", "link.go", " || stuck {", " || (stuck && false) {"},
 	{"one failure of an oversized batch causes a reload", "oversized.go", ">= oversizedTries", ">= 1"},
 	{"one oversized entry causes a reload", "oversized.go", "total-largest > limit", "total > limit"},
+	{"a term ignores the clocks of the nodes", "election.go", "max(seen+1, medianClock)", "max(seen+1, 0*medianClock)"},
 	{"the pause ignores reports", "internal/election/plan.go", "longest = max(longest, n.Report.Longest)", ""},
 	{"a report is forgotten with its node", "election.go", ".merge(l.ballot.confirmed.Report)", ""},
 	{

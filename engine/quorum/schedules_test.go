@@ -1,6 +1,7 @@
 package quorum_test
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 )
 
 // Each test here is an order of events that would break a guarantee without one rule of the protocol, as make mutate
@@ -257,6 +259,31 @@ func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 		if !maps.Equal(s.nodes[a].State(), s.nodes[b].State()) {
 			s.Errorf("a has %v, b has %v", s.nodes[a].State(), s.nodes[b].State())
 		}
+	})
+}
+
+// Nodes b and c are emptied, and a fresh replica recovers without node a. It has seen no earlier term, so only the
+// nodes' clocks make its term larger than that of a. With a smaller term, the next leader would adopt the state of a.
+func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.seedOldValue()
+		s.nodes[b].Forget()
+		s.nodes[c].Forget()
+		time.Sleep(time.Minute)
+		unreachable := func(context.Context, string, func() error) error { return errDisconnected }
+		fresh := s.openReplica("fresh", func(cfg quorum.Config) (*quorum.Replica, error) {
+			cfg.Nodes[a].(*quorumtest.Wire).Set(unreachable)
+			return quorum.Open(cfg)
+		})
+
+		if err := fresh.Recover(s.Context(), []string{"a"}); err != nil {
+			s.Fatalf("got %v, want a recovery without node a", err)
+		}
+		synctest.Wait()
+		fresh.mustCommit(quorum.Entry{"x", "new"})
+
+		s.term = max(s.term, fresh.lastReign.Term())
+		s.expectNextLeaderHas("new", a, b)
 	})
 }
 
