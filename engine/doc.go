@@ -20,6 +20,6 @@
 // to the Host.Weigh of package policies.
 //
 // When a leader fails, each replica resends its unanswered commands to the next one. The invariants are stated at the
-// type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, and RATIONALE.md the rejected
-// alternatives.
+// type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, LIVENESS.md why it makes progress,
+// and RATIONALE.md the rejected alternatives.
 package engine

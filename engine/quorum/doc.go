@@ -3,14 +3,8 @@
 //
 // Elections and replication follow Raft; recovery does not, because the nodes are passive and may lose their data.
 // engine/SAFETY.md specifies the protocol, and argues why it is safe. Comments here use its terms, and cite its rules
-// as R1 to R7. Some names differ from those terms:
-//
-//   - A [Replica] is a server. A [Reign] is its time as the leader, which can span several terms.
-//   - A [Promise] is a node's vote.
-//   - Record.Remembers says that a node is intact: it has lost no data.
-//   - A "rest", as in [Reign.RestsUntil], is the recovery pause.
-//   - A [Skip] is a recovery event.
-//   - The "state machine" is the caller's Config.Lead, which gives the keys and values their meaning.
+// as R1 to R7. It also maps names such as [Promise], [Reign] and [Skip] to those terms. engine/LIVENESS.md explains the
+// timeouts. The "state machine" is the caller's Config.Lead, which gives the keys and values their meaning.
 //
 // # Files
 //

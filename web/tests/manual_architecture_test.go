@@ -15,7 +15,7 @@ import (
 func TestEverythingThatTheDesignDocumentsNameExists(t *testing.T) {
 	t.Parallel()
 	names := declaredNames(t, "../../engine", "../../policies", "../../server")
-	for _, document := range []string{"ARCHITECTURE.md", "engine/SAFETY.md"} {
+	for _, document := range []string{"ARCHITECTURE.md", "engine/SAFETY.md", "engine/LIVENESS.md"} {
 		checkQuotedCode(t, document, names)
 	}
 }
@@ -52,8 +52,8 @@ func checkQuotedCode(t *testing.T, document string, names map[string]bool) {
 	}
 }
 
-// declaredNames returns the functions, types, methods and fields of the Go files below some folders, in the forms Name,
-// package.Name and Type.member.
+// declaredNames returns the functions, constants, types, methods and fields of the Go files below some folders, in the
+// forms Name, package.Name and Type.member.
 func declaredNames(t *testing.T, folders ...string) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
@@ -80,7 +80,8 @@ func declaredNames(t *testing.T, folders ...string) map[string]bool {
 	return names
 }
 
-// namesDeclaredBy returns the names of a function, of a method, or of a type and its members. Other nodes have none.
+// namesDeclaredBy returns the names of a function, of a method, of constants, or of a type and its members. Other nodes
+// have none.
 func namesDeclaredBy(node ast.Node, packageName string) []string {
 	switch node := node.(type) {
 	case *ast.FuncDecl:
@@ -92,6 +93,8 @@ func namesDeclaredBy(node ast.Node, packageName string) []string {
 				return []string{receiver.Name + "." + node.Name.Name}
 			}
 		}
+	case *ast.GenDecl:
+		return constantNames(node, packageName)
 	case *ast.TypeSpec:
 		names := []string{node.Name.Name, packageName + "." + node.Name.Name}
 		var members []*ast.Field
@@ -109,4 +112,17 @@ func namesDeclaredBy(node ast.Node, packageName string) []string {
 		return names
 	}
 	return nil
+}
+
+// constantNames returns the constants of a declaration, in the form package.Name.
+func constantNames(declaration *ast.GenDecl, packageName string) (names []string) {
+	if declaration.Tok != token.CONST {
+		return nil
+	}
+	for _, spec := range declaration.Specs {
+		for _, name := range spec.(*ast.ValueSpec).Names {
+			names = append(names, packageName+"."+name.Name)
+		}
+	}
+	return names
 }

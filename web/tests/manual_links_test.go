@@ -127,7 +127,7 @@ func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T)
 func documents() []string {
 	files, _ := filepath.Glob("../docs/*.md") // The patterns are valid.
 	for _, dirs := range []string{"../../", "../../*/", "../../*/*/", "../../*/*/*/"} {
-		for _, name := range []string{"README.md", "RATIONALE.md", "PROTOCOL.md", "SAFETY.md"} {
+		for _, name := range []string{"README.md", "RATIONALE.md", "PROTOCOL.md", "SAFETY.md", "LIVENESS.md"} {
 			found, _ := filepath.Glob(dirs + name)
 			files = append(files, found...)
 		}
