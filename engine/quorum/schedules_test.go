@@ -282,7 +282,11 @@ func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
 		synctest.Wait()
 		fresh.mustCommit(quorum.Entry{"x", "new"})
 
-		s.term = max(s.term, fresh.lastReign.Term())
+		term := fresh.lastReign.Term()
+		if term <= s.term {
+			s.Fatalf("got the term %d, want more than the term %d of node a", term, s.term)
+		}
+		s.term = term
 		s.expectNextLeaderHas("new", a, b)
 	})
 }
