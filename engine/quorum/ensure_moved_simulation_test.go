@@ -19,7 +19,7 @@ import (
 )
 
 // This simulation gives an old and a new store a random past, and starts servers on them while nodes are slow, silent
-// or full, or refuse the login. allowedOutcomes is the table in web/docs/moving.md, "If the move fails". Whatever that
+// or full, or refuse the login. allowedOutcomes is the table in server/command/RATIONALE.md. Whatever that
 // table says, checkStart also requires that no start makes a second cluster serve, or loses the data.
 
 const (

@@ -32,7 +32,7 @@ func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
 // quickStart returns the three blocks that follow the make commands in the README.
 func quickStart(t *testing.T) (acquire, response, release string) {
 	blocks := blocksOf(readPage(t, "../../README.md"))
-	return strings.TrimSpace(blocks[1].text), blocks[2].text, strings.TrimSpace(blocks[3].text)
+	return strings.TrimSpace(blocks[2].text), blocks[3].text, strings.TrimSpace(blocks[4].text)
 }
 
 func TestTheQuickStartAcquiresReleasesAndPrintsARefusal(t *testing.T) {
@@ -64,7 +64,10 @@ func TestTheQuickStartAcquiresReleasesAndPrintsARefusal(t *testing.T) {
 func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
-	for _, file := range []string{"../../README.md", "../docs/tutorial.md", "../docs/semaphores.md"} {
+	for _, file := range []string{
+		"../../README.md", "../docs/tutorial.md", "../docs/limits.md", "../docs/leases.md", "../docs/queue.md",
+		"../docs/rates.md", "../docs/run.md", "../docs/semaphores.md",
+	} {
 		r.followFile(file)
 		if t.Failed() {
 			t.Fatalf("%s does not work after the pages before it", file)
@@ -103,7 +106,7 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 		t.Run(command, func(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, build(t))
-			r.save(page, strings.Fields(command)[1])
+			r.save(page, strings.Fields(command)[1], "csv-exports", "exports")
 
 			// All permits are taken, and are released once the example waits.
 			r.mustRun(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
@@ -114,7 +117,7 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 			}
 
 			// With a wait of 0 s, the example is refused.
-			r.save(page, strings.Fields(command)[1], `"1h"`, `"0s"`)
+			r.save(page, strings.Fields(command)[1], "csv-exports", "exports", `"1h"`, `"0s"`)
 			got = r.mustRun(0, "permitd acquire exports=5 --ttl 1h >/dev/null; "+command+`; echo "exit $?"`)
 			if !strings.Contains(got, "5 of 5 permits") || !strings.HasSuffix(got, "exit 1") {
 				t.Errorf("after a refusal, got %q, want the reason and exit 1", got)
