@@ -87,7 +87,7 @@ type request struct {
 	priority    int
 	ttl         time.Duration
 	observeOnly bool
-	// clientWaits is set if a client has been waiting for the answer since the time in now. See patience.
+	// clientWaits is set if a client has been waiting for the answer since the time in now. See requestWaitMax.
 	clientWaits bool
 	// definedBy is the semaphore itself, or the template from which it was made.
 	definedBy definer

@@ -268,7 +268,7 @@ func checkRandomModule(t *testing.T, h *Host, seed uint64) {
 	testenv.NoError(t, err)
 	defer p.close()
 
-	i, logs, err := p.instantiate(m.first.config)
+	i, logs, err := p.instantiate(m.first.config, generousTimeout)
 	if err != nil {
 		t.Fatalf("seed %d: the start failed with %v", seed, err)
 	}

@@ -64,7 +64,7 @@ func BenchmarkInstantiate(b *testing.B) {
 		r := h.acquireLoadedRunner("gold", "")
 		b.Run(language, func(b *testing.B) {
 			for b.Loop() {
-				i, _, err := r.program.instantiate("")
+				i, _, err := r.program.instantiate("", generousTimeout)
 				if err != nil {
 					b.Fatal(err)
 				}

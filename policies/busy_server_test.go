@@ -93,25 +93,64 @@ func TestACallOutlastsOnePauseAndAllItsTriesAreBounded(t *testing.T) {
 	}
 }
 
-// Each of eight steps finds all slots taken. A proxy would treat eight waits of 2 s as an outage.
-func TestTheWaitsOfARequestAreBoundedTogether(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		h, r := newDelayedRunner(t)
-		for range cap(r.slots) {
-			r.slots <- struct{}{}
-		}
-		list, err := Chain(slices.Repeat([]engine.Binding{{Name: "p", OnFault: OnFaultAllow}}, StepsMax)...)
-		testenv.NoError(t, err)
-		s := semaphoreWith("", "")
-		s.Definition.Policy = list
-		began := time.Now()
+// A request meets a list of eight steps, whose slots are all taken at first. A proxy treats 5 s as an outage.
+func TestTheStepsOfARequestAreBoundedTogether(t *testing.T) {
+	const ms = time.Millisecond
+	loops := slices.Repeat([]delayedCall{{work: time.Hour}}, 2*StepsMax)
+	slow := slices.Repeat([]delayedCall{{work: 450 * ms}}, 2*StepsMax)
+	for name, c := range map[string]struct {
+		calls             []delayedCall
+		takenFor, timeout time.Duration
+		onFault           string
+		wantErr           error
+		wantTook          time.Duration
+	}{
+		"no slot":    {takenFor: time.Hour, onFault: OnFaultAllow, wantTook: 4000 * ms},
+		"late slots": {takenFor: 3900 * ms, onFault: OnFaultAllow, wantTook: 3900 * ms},
+		// Three steps get both tries in full. The fourth gets 100 and 20 ms, and the fifth opens the breaker.
+		"loops": {calls: loops, takenFor: 2900 * ms, timeout: 250 * ms, onFault: OnFaultAllow, wantTook: 4560 * ms},
+		// The sixth step is stopped after 4.5 s, and its second try gets TimeoutMin.
+		"slow": {calls: slow, takenFor: 1900 * ms, timeout: 500 * ms, wantErr: ErrUnavailable, wantTook: 4520 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				h, r := newDelayedRunner(t, c.calls...)
+				for range cap(r.slots) {
+					r.slots <- struct{}{}
+				}
+				defer time.AfterFunc(c.takenFor, func() { releaseSlot(r.slots) }).Stop()
+				step := engine.Binding{Name: "p", OnFault: c.onFault, Timeout: c.timeout, Isolation: IsolationFresh}
+				r.background = func(func()) bool { return false } // Each call gets one of the delayed instances.
+				list, err := Chain(slices.Repeat([]engine.Binding{step}, StepsMax)...)
+				testenv.NoError(t, err)
+				s := semaphoreWith("", "")
+				s.Definition.Policy = list
+				began := time.Now()
 
-		_, err = weigh(t, h, s, engine.Acquire{}, 1)
+				_, err = weigh(t, h, s, engine.Acquire{}, 1)
 
-		if took := time.Since(began); err != nil || took != 3*time.Second {
-			t.Errorf("got the error %v after %v, want none after 3s", err, took)
-		}
-	})
+				if took := time.Since(began); !errors.Is(err, c.wantErr) || took != c.wantTook {
+					t.Errorf("got the error %v after %v, want %v after %v", err, took, c.wantErr, c.wantTook)
+				}
+			})
+		})
+	}
+}
+
+// The module's configure loops, and the request has no time left.
+func TestAStartEndsWithTheTimeOfItsRequest(t *testing.T) {
+	t.Parallel()
+	checker, err := NewModuleChecker(policyWithConfigure(1, func(*Builder) []byte { return Cat(Forever, Const32(0)) }))
+	testenv.NoError(t, err)
+	r := newSerialRunner("", checker.program)
+	defer r.release()
+	began := time.Now()
+
+	a := r.answer(&engine.Binding{}, &request{clientWaits: true, now: began.Add(-time.Minute)}, false /* shadow */)
+
+	if took := time.Since(began); faultKind(a) != FaultOverloaded || took >= startAndTrialTimeout {
+		t.Errorf("got %v after %v, want overloaded before the timeout of a start", a, took)
+	}
 }
 
 // A new leader interprets a policy that loops, and the breaker opens. Then the compilation ends, in one of three ways.

@@ -73,7 +73,8 @@
 //
 // P1. Each call ends. wazero checks the deadline in each loop. wasm.Module.Interruptible adds checks around calls and
 // before bulk instructions, and each import checks too. All tries of a call get TimeoutMax together, and each start of
-// an instance gets 2 s. A request waits for modules and slots only during its first 3 s (request.patience).
+// an instance gets 2 s. A request waits for modules and slots only during its first 4 s. After 4.5 s, each further
+// call or start gets only TimeoutMin, and a timeout becomes FaultOverloaded.
 //
 // P2. Instances are bounded. linearMemory refuses more than 16 MiB, and tables cannot grow. wazero limits the native
 // stack. Each version keeps 64 MiB of idle instances, and has separate slots for its enforced calls, its shadows and
@@ -102,8 +103,8 @@
 //
 //   - Deadlines use the wall clock, and all policies share the CPU. A correct call still fails if both tries are
 //     starved, or if its timeout is so near TimeoutMax that too little is left for the second try.
-//   - Slow starts, or many steps with long timeouts, can delay an answer until a proxy assumes an outage. So can an
-//     upload that holds changeMu when Host.catchUp needs it.
+//   - A proxy can still assume an outage if a failover has used up part of its 5 s, if the leader lacks the CPU time
+//     to keep deadlines, or if an upload holds changeMu when Host.catchUp needs it.
 //   - A version's slots serve all its semaphores, and all shadows together have shadowCallsMax calls.
 //   - Nothing bounds the memory of all versions together.
 //   - P5 assumes that a reign's Done channel is closed by the time that its replica has won another election.

@@ -53,7 +53,7 @@ type instance struct {
 }
 
 // instantiate makes an instance for a configuration. The error is a *Fault. It also returns what the module logged.
-func (p *program) instantiate(config string) (*instance, []LogLine, error) {
+func (p *program) instantiate(config string, timeout time.Duration) (*instance, []LogLine, error) {
 	i := &instance{config: config, createdAt: time.Now(), interpreted: p.cache == nil}
 	config = ReadBuiltinConfig(p.builtin, config, nil).Plain
 	var zone *time.Location
@@ -63,7 +63,7 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 			return nil, []LogLine{{levelError, err.Error()}}, &Fault{FaultBadResult, "the time zone is invalid"}
 		}
 	}
-	i.call = call{deadline: newDeadline(startAndTrialTimeout), request: &request{}, config: config, zone: zone}
+	i.call = call{deadline: newDeadline(timeout), request: &request{}, config: config, zone: zone}
 	i.call.stdout = stream{call: &i.call, level: levelInfo}
 	i.call.stderr = stream{call: &i.call, level: levelError}
 	err := i.start(p)
@@ -85,9 +85,9 @@ func (p *program) instantiate(config string) (*instance, []LogLine, error) {
 
 // instantiateWithRetry tries again after a timeout: the machine may only have been busy for a moment.
 func (p *program) instantiateWithRetry(config string) (*instance, []LogLine, error) {
-	i, logs, err := p.instantiate(config)
+	i, logs, err := p.instantiate(config, startAndTrialTimeout)
 	if fault, ok := errors.AsType[*Fault](err); ok && fault.Kind == FaultTimeout {
-		return p.instantiate(config)
+		return p.instantiate(config, startAndTrialTimeout)
 	}
 	return i, logs, err
 }
@@ -156,7 +156,7 @@ func (i *instance) run(
 // answer has the module weigh a request. A fault is an Answer, too. closedEarlier is as in run.
 func (i *instance) answer(r *request, timeout time.Duration) (a Answer, closedEarlier bool) {
 	began := time.Now()
-	answer, fault, closedEarlier := i.run(r, began, timeout)
+	answer, fault, closedEarlier := i.run(r, began, r.limitRun(timeout, began))
 	took := time.Since(began)
 	if fault != nil {
 		a = Answer{Decision: Failed, Fault: fault, Logs: i.call.effects.logs}

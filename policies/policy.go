@@ -289,7 +289,7 @@ const (
 	FaultTimeout = "timeout"
 	// FaultBadResult means that the answer was invalid.
 	FaultBadResult = "bad_result"
-	// FaultOverloaded means that no instance was free in time.
+	// FaultOverloaded means that no instance was free in time, or that a request's policies took 4.5 s together.
 	FaultOverloaded = "overloaded"
 	// FaultBreakerOpen means that the module was not asked, because it timed out too often lately for this semaphore
 	// and user.
@@ -312,7 +312,7 @@ func (f *Fault) Error() string {
 	return f.Kind + ": " + f.Detail
 }
 
-// Temporary reports whether the module was not asked or is not compiled yet, so that it may help to ask again soon.
+// Temporary reports whether the module was not asked, was stopped early or is not compiled yet, so a retry may help.
 func (f *Fault) Temporary() bool {
 	return f.Kind == FaultOverloaded || f.Kind == FaultBreakerOpen || f.Kind == FaultNotLoaded
 }

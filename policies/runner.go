@@ -127,7 +127,7 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	}
 	timeout := timeoutOf(b)
 	if awaitsCompiler {
-		timeout = max(timeout, req.patience(TimeoutMax))
+		timeout = max(timeout, TimeoutMax)
 	}
 	retryTimeout := !shadow // A shadow's timeout fails no request, so it is not worth twice the CPU time.
 	a := r.evaluateWithin(b, req, timeout, retryTimeout)
@@ -143,6 +143,8 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	}
 	if awaitsCompiler && a.Fault.mayComeFromInterpreter() {
 		a.Fault = &Fault{FaultNotLoaded, notCompiledYet}
+	} else if timedOut && req.isOverdue() {
+		a.Fault = &Fault{Kind: FaultOverloaded}
 	}
 	return a
 }
@@ -168,7 +170,7 @@ func (r *runner) acquireSlot(slots chan struct{}, req *request) bool {
 		return true
 	default:
 	}
-	timer := time.NewTimer(req.patience(r.slotTimeout))
+	timer := time.NewTimer(req.limitWait(r.slotTimeout))
 	defer timer.Stop()
 	select {
 	case slots <- struct{}{}:
@@ -198,7 +200,7 @@ func (r *runner) evaluateWithin(b *engine.Binding, req *request, timeout time.Du
 	needsUnused := fresh
 	timeLeft := max(timeout, TimeoutMax) // Only tests have longer timeouts.
 	for {
-		i, logs, err := r.takeInstance(b.Config, needsUnused)
+		i, logs, err := r.takeInstance(b.Config, needsUnused, req)
 		if err != nil {
 			fault, _ := errors.AsType[*Fault](err)
 			return Answer{Decision: Failed, Fault: fault, Logs: logs}
@@ -228,11 +230,11 @@ func (r *runner) evaluateWithin(b *engine.Binding, req *request, timeout time.Du
 
 // takeInstance returns an idle or a new instance for config. If fresh is set, the instance has never served a call. The
 // caller must call returnInstance afterwards. If the module does not start, the result is its log and a *Fault.
-func (r *runner) takeInstance(config string, fresh bool) (*instance, []LogLine, error) {
+func (r *runner) takeInstance(config string, fresh bool, req *request) (*instance, []LogLine, error) {
 	if i := r.takeIdle(config, fresh); i != nil {
 		return i, nil, nil
 	}
-	i, logs, err := r.program.instantiate(config)
+	i, logs, err := r.program.instantiate(config, req.limitRun(startAndTrialTimeout, time.Now()))
 	if err != nil {
 		return nil, logs, err
 	}

@@ -32,7 +32,7 @@ func newTestRunner(t *testing.T, module []byte) *runner {
 // mustTakeInstance returns an idle or a new instance for a configuration.
 func mustTakeInstance(t *testing.T, r *runner, config string) *instance {
 	t.Helper()
-	i, _, err := r.takeInstance(config, false)
+	i, _, err := r.takeInstance(config, false, &request{})
 	if err != nil {
 		t.Fatal(err)
 	}

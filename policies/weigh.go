@@ -12,17 +12,34 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// requestWaitMax bounds all waits of one request for modules and slots, however many policies it meets. A proxy treats
-// 5 s without an answer as an outage, and may then let requests bypass the policies.
-const requestWaitMax = 3 * time.Second
+// A proxy treats 5 s without an answer as an outage, and may then let requests bypass the policies. So each request has
+// these deadlines, which count from its arrival, however many policies it meets.
+const (
+	// requestWaitMax ends the waits for modules and slots.
+	requestWaitMax = 4 * time.Second
+	// requestRunMax ends calls and starts of instances. It leaves time for the call that follows the last wait.
+	requestRunMax = requestWaitMax + TimeoutMax
+)
 
-// patience returns d, or less if the request's time for waiting ends sooner. The result may be negative.
-func (q *request) patience(d time.Duration) time.Duration {
+// limitWait returns d, or less if the request's time for waiting ends sooner. The result may be negative.
+func (q *request) limitWait(d time.Duration) time.Duration {
 	if !q.clientWaits {
 		return d
 	}
 	return min(d, requestWaitMax-time.Since(q.now))
 }
+
+// limitRun returns the timeout d of a call or a start that begins now, or less if the request's time ends sooner.
+// It always leaves TimeoutMin, so that a fast policy still answers after a slow one has used up the time.
+func (q *request) limitRun(d time.Duration, now time.Time) time.Duration {
+	if !q.clientWaits {
+		return d
+	}
+	return min(d, max(TimeoutMin, requestRunMax-now.Sub(q.now)))
+}
+
+// isOverdue reports whether the request's time has ended, so that limitRun may have caused a timeout.
+func (q *request) isOverdue() bool { return q.clientWaits && time.Since(q.now) >= requestRunMax }
 
 // Weigh asks the policies of a request's semaphores, and returns the request with what they decided. The engine calls
 // it as engine.Config.Weigh, with semaphores in the order of acquire.Wants. Among several semaphores, the highest
@@ -208,7 +225,7 @@ func (h *Host) askPolicy(b *engine.Binding, req *request, shadow bool) (a Answer
 	}
 	r := h.acquireLoadedRunner(b.Name, b.Version)
 	if r == nil {
-		ctx, cancel := context.WithTimeout(h.ctx, req.patience(loadTimeout))
+		ctx, cancel := context.WithTimeout(h.ctx, req.limitWait(loadTimeout))
 		defer cancel()
 		var err error
 		if r, err = h.acquireRunner(ctx, b.Name, b.Version); err != nil {

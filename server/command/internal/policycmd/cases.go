@@ -258,7 +258,7 @@ func readCaseFiles(cmd *cobra.Command, files []string) (all []testCase, _ error)
 		cases, err := readCases(content)
 		isTemporary := func(c testCase) bool { return c.Answer.Fault != nil && c.Answer.Fault.Temporary() }
 		if kept := slices.DeleteFunc(cases, isTemporary); len(kept) < len(cases) {
-			cli.Warn(cmd, "%s: skipping %d entries for which the server did not ask the module, or had not compiled it",
+			cli.Warn(cmd, "%s: skipping %d entries for which the server did not ask the module, or stopped it early",
 				file, len(cases)-len(kept))
 			cases = kept
 		}
