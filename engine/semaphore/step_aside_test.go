@@ -34,6 +34,22 @@ func TestOnlySoManyTenantsStepAside(t *testing.T) {
 	}
 }
 
+func TestAFurtherTenantStepsAsideWhenAnotherHasLeft(t *testing.T) {
+	t.Parallel()
+	w := newNearlySpentQuota(t)
+	for i := range asideMax + 1 {
+		w.submit(client{name: fmt.Sprint(i), cost: 70}, 1)
+	}
+	w.submit(client{name: "cheap", cost: 1}, 1)
+	cheapID := fmt.Sprint("r", len(w.callers)-1)
+
+	w.state.Cancel(w.now, "r1", false /* keepPlace */)
+
+	if _, held := w.state.HeldLease(cheapID); !held {
+		t.Error("the cheap request still waits, want it to be granted at once")
+	}
+}
+
 // The next window pays Acme, and only the one after that can pay Beta.
 func TestTheForecastPutsTenantsThatSteppedAsideInTheirOrder(t *testing.T) {
 	t.Parallel()

@@ -86,6 +86,7 @@ func (s *State) leaveSubqueue(r *request) {
 	sub.Delete(r.waiter.entry)
 	if r.waiter.standsAside {
 		r.semaphores[0].queue.endAside(r)
+		s.markPending(r.semaphores[0]) // asideMax may have kept the first candidate from stepping aside.
 	}
 	if sub.Len() == 0 {
 		for _, sem := range r.semaphores {
