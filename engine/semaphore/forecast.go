@@ -323,7 +323,7 @@ func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale f
 	head, _ := sub.Min()
 	if sem.shares == nil || r.promoted() {
 		c.requests = float64(countBefore(sub.requestSet, r.waiter.entry))
-	} else if r.waiter.isOwedTurn && !sem.shares.goesBefore(head.r, r) {
+	} else if r.isOwedTurn() && !sem.shares.goesBefore(head.r, r) {
 		c.first = Never
 	}
 	for _, other := range head.r.semaphores {

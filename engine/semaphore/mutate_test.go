@@ -120,7 +120,11 @@ var planted = []struct {
 	},
 	{
 		"turns: a request that stepped aside is not first afterwards", "share.go",
-		"case e.r.waiter.isOwedTurn:", "case !MUTANT && e.r.waiter.isOwedTurn:", suitesOfTheQueue,
+		"case e.r.isOwedTurn():", "case !MUTANT && e.r.isOwedTurn():", suitesOfTheQueue,
+	},
+	{
+		"turns: a share is owed a turn for each request that stepped aside", "step_aside.go",
+		"if r.isOwedTurn() &&", "if !MUTANT && r.isOwedTurn() &&", suitesOfTheQueue,
 	},
 	{
 		"turns: a request steps aside although refunds could pay it", "step_aside.go",

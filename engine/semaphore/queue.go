@@ -49,6 +49,8 @@ type waiter struct {
 	stay time.Duration
 	// deferredAt is when the request began to wait for revoked leases, or 0. See resumeDeferred.
 	deferredAt time.Duration
+	// steppedAsideAt is when the request last stepped aside. It is 0 unless the request is owed a turn for that.
+	steppedAsideAt time.Duration
 	// timeout ends the wait, or the time for which the place is kept.
 	timeout alarm
 
@@ -88,8 +90,6 @@ type waiter struct {
 	budgetWasDrained bool
 	// standsAside says that the request is in queue.aside.
 	standsAside bool
-	// isOwedTurn says that the request has stepped aside at some time, and so goes before other shares.
-	isOwedTurn bool
 	// timedOutBefore says that an earlier wait of the request has ended. See reservationsAtTimeout.
 	timedOutBefore bool
 
@@ -133,6 +133,8 @@ type queue struct {
 	// when it is idle. Otherwise a tenant could come back with the same old place after each release, and always be
 	// first. See shares.turnOf.
 	lastGrants map[string]time.Duration
+	// lastOwedGrants is like lastGrants, but only for requests that had stepped aside. See queue.settleOwedTurn.
+	lastOwedGrants map[string]time.Duration
 
 	demand demand
 	update positionUpdate

@@ -205,7 +205,7 @@ func outOfTurnFirst(e entry) entry {
 	case e.r.promoted():
 		e = e.r.waiter.entry
 		e.rank = -math.MaxFloat64
-	case e.r.waiter.isOwedTurn:
+	case e.r.isOwedTurn():
 		e.rank = -math.MaxFloat64 / 2
 	}
 	return e
@@ -248,6 +248,7 @@ func (s *State) refreshShare(sh *share, head *request) (e entry) {
 		e = ss.candidateEntry(sh, head)
 		sh.turn = turn{e.at, e.sequence}
 		ss.latest = turn{max(ss.latest.at, e.at), max(ss.latest.sequence, e.sequence)}
+		ss.sem.queue.settleOwedTurn(head)
 		e = outOfTurnFirst(e)
 		ready, _ := s.shareBudgetsReadyAt(ss.sem, head)
 		if ready > s.now {
@@ -318,21 +319,25 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 	}
 	ss.latest = turn{s.now, ss.latest.sequence + 1}
 	sh.turn = ss.latest
-	sem.queue.noteGrant(p.Share, s.now)
+	sem.queue.noteGrant(p.Share, s.now, r.isOwedTurn())
 	s.addSharePermits(sem, r, p.Weight)
 }
 
 // noteGrant records when a share was last served. To bound the memory, lastGrants is cleared once its entries outnumber
 // the waiters by more than idleSharesMax. At worst, a request that then returns with an old arrival gains its share one
-// early turn.
-func (q *queue) noteGrant(share string, now time.Duration) {
+// early turn. wasOwed says that the granted request had stepped aside.
+func (q *queue) noteGrant(share string, now time.Duration, wasOwed bool) {
 	if q == emptyQueue {
 		return
 	}
 	if q.lastGrants == nil || len(q.lastGrants) > q.len()+idleSharesMax {
 		q.lastGrants = map[string]time.Duration{}
+		q.lastOwedGrants = map[string]time.Duration{}
 	}
 	q.lastGrants[share] = now
+	if wasOwed {
+		q.lastOwedGrants[share] = now
+	}
 }
 
 // addSharePermits adds n permits to the share of r, and updates the share's holders. n is negative when permits get

@@ -55,7 +55,7 @@ func (s *State) refundable(sem *semaphore, b budget.Bucket) (tokens float64) {
 // stepAside withdraws the candidate r. Call recallAside afterwards, which sets the alarm for its return.
 func (s *State) stepAside(sem *semaphore, r *request) {
 	r.waiter.standsAside = true
-	r.waiter.isOwedTurn = true
+	r.waiter.steppedAsideAt = s.now
 	sem.queue.aside = append(sem.queue.aside, r)
 	sem.shares.awaitedBudget = ""
 	s.updateCandidate(r.waiter.subqueue)
@@ -78,6 +78,17 @@ func (s *State) recallAside(sem *semaphore) {
 func (q *queue) endAside(r *request) {
 	r.waiter.standsAside = false
 	q.aside = slices.DeleteFunc(q.aside, func(other *request) bool { return other == r })
+}
+
+// isOwedTurn reports whether r has stepped aside, and so goes before other shares once it is recalled.
+func (r *request) isOwedTurn() bool { return r.waiter.steppedAsideAt > 0 }
+
+// settleOwedTurn ends the claim of r to a turn, if another request of its share has used that turn. Requests in short
+// calls can all step aside, one after the other. If each went first, their share could take whole windows for itself.
+func (q *queue) settleOwedTurn(r *request) {
+	if r.isOwedTurn() && q.lastOwedGrants[r.lease.Permits[0].Share] > r.waiter.steppedAsideAt {
+		r.waiter.steppedAsideAt = 0
+	}
 }
 
 // quotasReadyAt returns when the common quotas of sem can pay r, which may be in the past.
