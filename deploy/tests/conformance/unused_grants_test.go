@@ -16,6 +16,8 @@ func TestAllClientsUndoAnUnusedGrant(t *testing.T) {
 		{"get a refund", library | cancels, refundUnusedGrant},
 		{"get a refund after a reconnect", library | cancels, refundUnusedGrantAfterReconnect},
 		{"free the permit after an attach", library | cancels, freeUnusedGrantAfterAttach},
+		{"free the permit after a takeover", library | cancels, freeUnusedGrantAfterTakeover},
+		{"leave it to a call that took it over", library | cancels, leaveUnusedGrantToItsNewHolder},
 	})
 }
 
@@ -32,9 +34,13 @@ func withholdGrant(t *testing.T, a *actor) (*permitd, *link, *ask) {
 	call.expect("waiting")
 	testenv.NoError(t, blocker.Release())
 	l.awaitSent(t, 1, "granted")
-	// Messages are read in order, so this answer shows that the library has the grant.
-	a.request("anna", "missing", request{}).failsAs("unknown_semaphore")
+	roundTrip(a)
 	return s, l, call
+}
+
+// roundTrip returns when the client anna and its server have read each other's earlier messages.
+func roundTrip(a *actor) {
+	a.request("anna", "missing", request{}).failsAs("unknown_semaphore")
 }
 
 // expectFreeWith waits until all permits of llm are free, and checks its balance.
@@ -89,5 +95,45 @@ func freeUnusedGrantAfterAttach(t *testing.T, a *actor) {
 	cancelOverBrokenLink(t, call, l)
 
 	call.expect("failed")
+	s.expectFreeWith(40)
+}
+
+// takeOverCostlyJob acquires with the key of costlyJob over another connection.
+func takeOverCostlyJob(s *permitd, a *actor) *ask {
+	a.connect("ben", s.link(0).url, "")
+	call := a.request("ben", "llm", costlyJob)
+	call.expect("granted")
+	return call
+}
+
+// The library has not heard of the takeover. The leader ignores its cancel, because the other call may have worked.
+func freeUnusedGrantAfterTakeover(t *testing.T, a *actor) {
+	s, l, call := withholdGrant(t, a)
+	l.stalls.Store(true)
+	a.order(order{Do: "cancel", As: call.as})
+	l.awaitStalled(t, releaseSizeMin)
+	l.cut()
+	other := takeOverCostlyJob(s, a)
+
+	l.stalls.Store(false)
+	l.restore()
+
+	call.expect("failed")
+	other.isLostAs("released")
+	s.expectFreeWith(40)
+}
+
+func leaveUnusedGrantToItsNewHolder(t *testing.T, a *actor) {
+	s, l, call := withholdGrant(t, a)
+	other := takeOverCostlyJob(s, a)
+	l.awaitSent(t, 1, "lost")
+	roundTrip(a)
+
+	a.order(order{Do: "cancel", As: call.as})
+
+	call.expect("failed")
+	roundTrip(a)
+	s.await("llm", 1, 0)
+	other.release()
 	s.expectFreeWith(40)
 }
