@@ -75,7 +75,9 @@ func (r *reader) commandsFor(id string) (sentences []string) {
 		return nil
 	}
 	name := w.Wants[0].Semaphore
-	if !w.Promoted || w.Behind != "" {
+	// A promotion cannot make a quota pay sooner, and would hold up all other tenants until the reset.
+	awaitsQuota := w.StandsAside || w.AwaitsRefunds
+	if !awaitsQuota && (!w.Promoted || w.Behind != "") {
 		promote := cmdline.Format("promote", name, w.FirstID)
 		sentences = append(sentences, fmt.Sprintf("To serve %s next, run `%s`.", w.Holder.Name, promote))
 	}

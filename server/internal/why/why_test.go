@@ -81,6 +81,13 @@ var examples = map[string]func(s *scene){
 		s.acquire("chat", "llm", tenant("beta"), cost(1))
 		s.acquire("my-job", "llm", tenant("beta"), cost(1))
 	},
+	"refunds": func(s *scene) {
+		daily := map[string]semaphore.Budget{"tokens": {Amount: 100, Window: "day"}}
+		s.put("llm", engine.Definition{Limit: 5, ShareBy: "tenant", Limits: &semaphore.Limits{Budgets: daily}})
+		s.acquire("first", "llm", tenant("beta"), cost(40))
+		s.acquire("big-job", "llm", tenant("acme"), cost(70))
+		s.acquire("my-job", "llm", tenant("beta"), cost(1))
+	},
 	"queue": func(s *scene) {
 		s.put("gpu", engine.Definition{Limit: 6})
 		for i := range 5 {

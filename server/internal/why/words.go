@@ -110,6 +110,9 @@ func (f *finding) sayBudget() {
 	if w.StandsAside {
 		f.say("Other tenants may spend the rest until then, and it goes before them afterwards.")
 	}
+	if w.AwaitsRefunds {
+		f.say("Refunds of the present holders could pay it sooner, so other tenants wait until those have released.")
+	}
 	if w.Obstacle.Lost {
 		f.say("The budget was emptied after a loss of data.")
 	}
