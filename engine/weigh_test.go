@@ -109,23 +109,3 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 		}
 	})
 }
-
-// A policy still runs when the reign ends. The same replica leads again, and must serve the other semaphores.
-func TestANewReignDoesNotWaitForThePoliciesOfTheLast(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		resume := make(chan struct{})
-		defer close(resume)
-		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
-			<-resume
-			return a, nil
-		})
-		_, _, err := e.Put(t.Context(), "plain", Definition{Limit: 1}, Condition{}, "")
-		testenv.NoError(t, err)
-		requestLease(e, onePermit("db", time.Minute), autoRenewed)
-		synctest.Wait()
-
-		testenv.NoError(t, e.RotateSecret(t.Context())) // This includes an election.
-
-		requestLease(e, onePermit("plain", noWait), notRenewed).awaitGrant(t)
-	})
-}

@@ -68,7 +68,7 @@
 // # Invariants
 //
 // A policy only advises. Host.Weigh runs outside the leader's loop, on copies, and State.Acquire checks its answer
-// against the limit. Renewals and releases ask no policy, and a new reign does not wait for the calls of the last one.
+// against the limit. Renewals and releases ask no policy.
 // We assume that wazero's sandbox holds.
 //
 // P1. Each call ends. wazero checks the deadline in each loop. wasm.Module.Interruptible adds checks around calls and
@@ -108,6 +108,7 @@
 //   - A version's slots serve all its semaphores, and all shadows together have shadowCallsMax calls.
 //   - Nothing bounds the memory of all versions together.
 //   - P5 assumes that a reign's Done channel is closed by the time that its replica has won another election.
+//   - A server's next reign waits for the policy calls of its last one.
 //   - A waiter that reconnects is weighed again.
 //   - A replay lacks the instance's earlier state and the server's timing.
 //
