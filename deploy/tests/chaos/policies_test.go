@@ -177,7 +177,7 @@ func TestACorrectPolicyServesThroughPausesFailoversAndChanges(t *testing.T) {
 		}
 		awaitGrants()
 		testenv.NoError(t, leader.Signal(syscall.SIGSTOP))
-		testenv.Eventually(t, "the other server leads", func() bool { return follower.Probe("/leader") == nil })
+		testenv.AwaitEqual(t, "the other server leads", nil, func() error { return follower.Probe("/leader") })
 		testenv.NoError(t, leader.Signal(syscall.SIGCONT))
 		leader, follower = follower, leader
 		awaitGrants()
@@ -213,7 +213,7 @@ func TestNoFaultOfAPolicyMakesAProxyUseItsLocalLimit(t *testing.T) {
 	mustPut(t, s, "policies/bad", busyPolicy(1))
 	mustPut(t, s, "semaphores/api", `{"limit":9}`)
 	proxy.Start(current, "proxy", "api", "--upstream", upstream.URL, "--url", s.URL, "--local-limit=9", "--wait=0")
-	testenv.Eventually(t, "the proxy serves", func() bool { return proxy.Probe("/") == nil })
+	testenv.AwaitEqual(t, "the proxy serves", nil, func() error { return proxy.Probe("/") })
 	mustPut(t, s, "semaphores/api", `{"limit":9,"policy":{"name":"bad","config":"hang"}}`)
 
 	for n := range 10 {

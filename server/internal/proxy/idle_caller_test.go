@@ -84,6 +84,8 @@ func TestAPausedUploadLosesItsConnectionFiveSecondsAfterTheResponse(t *testing.T
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, func(w http.ResponseWriter, _ *http.Request) {
+			// The upload must pause first. The connection has no buffer, so it blocks if both of its ends write.
+			time.Sleep(time.Millisecond)
 			w.Header().Set("Connection", "close")
 		})
 		conn := must(dial(t.Context(), "tcp", strings.TrimPrefix(f.startProxy(nil).url, "http://")))
