@@ -195,6 +195,8 @@ func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 // Elections that fail through the nodes' fault must not delay the next one. The outages are both shorter and longer
 // than the 10 s of failed elections after which a server sits out.
 func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
+	// Elections time out shortly after a multiple of 100 ms. An outage that ends just then is the next test's case.
+	const shortest = 8*time.Second + 70*time.Millisecond
 	for name, o := range map[string]outage{
 		"all calls fail":        {},
 		"all calls hang":        {hangs: true},
@@ -204,7 +206,7 @@ func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s on %d nodes", name, nodes), func(t *testing.T) {
-				for lasts := 8 * time.Second; lasts < 40*time.Second; lasts += 3300 * time.Millisecond {
+				for lasts := shortest; lasts < 40*time.Second; lasts += 3300 * time.Millisecond {
 					testenv.VirtualTime(t, func(t *testing.T) {
 						c := newSlowCluster(t, nodes, leasesOf(1))
 						c.first.setFault(o.until(time.Now().Add(lasts)))
@@ -216,6 +218,29 @@ func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
 			})
 		}
 	}
+}
+
+// At the end of an outage the nodes vote, but their answers are too late. A slow server sees the same, so this server
+// sits out.
+func TestALoneServerSitsOutOnceIfAnOutageEndsWithLateVotes(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		c := newSlowCluster(t, 1, leasesOf(1))
+		c.first.setFault(outage{calls: []string{"promise", "write"}, hangs: true}.until(time.Now().Add(time.Hour)))
+		time.Sleep(15 * time.Second)
+		voted := make(chan struct{})
+		c.first.setFault(func(ctx context.Context, op string, deliver func() error) error {
+			if err := deliver(); err != nil || op != "promise" {
+				return err
+			}
+			c.first.setFault(nil)
+			close(voted)
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		<-voted
+
+		c.awaitLeader(10 * time.Second) // The call times out after 2 s, and sitting out takes up to 7 s and a poll.
+	})
 }
 
 // outage is a fault of the nodes that has nothing to do with the speed of a link.
