@@ -191,7 +191,7 @@ type LeaseInfo struct {
 	Address string `json:"address"`
 	// Whether the request came over plain REST (`http`), a hold stream or the lease channel. The lease of a machine that
 	// reboots has `fleetlock`.
-	Via string `json:"via" enums:"http,hold,channel"`
+	Via string `json:"via" enums:"http,hold,channel,fleetlock"`
 	// When the lease was granted.
 	GrantedAt time.Time `json:"granted_at"`
 	// The milliseconds since the grant, without any time in which no server was running.
