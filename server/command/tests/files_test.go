@@ -115,7 +115,7 @@ func expectEveryFileInputTested(t *testing.T, tested map[string]bool) {
 func TestAModuleInAPipeIsReadUpToItsLimit(t *testing.T) {
 	t.Parallel()
 	for size, wantText := range map[int]string{
-		policies.ModuleMax:     "header: got another kind of file", // The input was read, and 78 is x in hexadecimal.
+		policies.ModuleMax:     "header: got another kind of file", // The input was read.
 		policies.ModuleMax + 1: "standard input: too large",
 	} {
 		r := permitd(t, strings.Repeat("x", size), "policy", "check", "-")

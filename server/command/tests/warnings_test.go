@@ -60,6 +60,21 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 	}
 }
 
+// The advice of acquire, sms=500, would pay only 1.
+func TestConsumeAdvisesACostForAMisplacedAmount(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	mustRunAll(t, url, "create sms --rate 100/h")
+	for command, want := range map[string]string{
+		"consume sms 500": "write --cost BUDGET=500",
+		"consume sms sms": "sms is named twice, but pays once",
+	} {
+		if r := runLine(t, url, command); !strings.Contains(r.stderr, want) {
+			t.Errorf("%s: got %+v, want the warning %q", command, r, want)
+		}
+	}
+}
+
 func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

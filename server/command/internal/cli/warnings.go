@@ -146,7 +146,8 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 	if takesNoPattern && strings.Contains(strings.Join(args, ""), "*") {
 		Warn(cmd, "the * in %s is not a wildcard; permitd ls lists names by prefix", args[0])
 	}
-	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") && cmd.Name() != "consume" {
+	consumes := cmd.Name() == "consume"
+	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") && !consumes {
 		return
 	}
 	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
@@ -156,10 +157,15 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 		name, permits, _ := strings.Cut(arg, "=")
 		_, numberErr := strconv.Atoi(arg)
 		wait, _ := cmd.Flags().GetDuration("wait")
+		isAmount := i > 0 && numberErr == nil
 		switch {
+		case HasKey(args[:i], name) && consumes:
+			Warn(cmd, "%s is named twice, but pays once; to pay more, use --cost", name)
 		case HasKey(args[:i], name):
 			Warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=2", name)
-		case i > 0 && numberErr == nil:
+		case isAmount && consumes:
+			Warn(cmd, "%s is treated as a semaphore's name; to pay that much, write --cost BUDGET=%[1]s", arg)
+		case isAmount:
 			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s", arg, args[i-1])
 		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
 			Warn(cmd, "%q is the literal name of one semaphore", name)
