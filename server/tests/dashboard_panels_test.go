@@ -103,8 +103,11 @@ func (p panel) show(t *testing.T, prometheus string, at time.Time) string {
 			legend := labelInLegend.ReplaceAllStringFunc(target.LegendFormat, func(label string) string {
 				return s.Metric[strings.Trim(label, "{}")]
 			})
+			twoDigits, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", value), 64)
 			isLag := p.Title == "Replication lag in batches"
 			switch {
+			case p.Title == "Recovery pause": // The pause begins after an election, whose timing is random.
+				return p.FieldConfig.Defaults.show(twoDigits)
 			case p.Type == "stat":
 				return p.FieldConfig.Defaults.show(value)
 			case math.IsNaN(value):
@@ -113,7 +116,6 @@ func (p panel) show(t *testing.T, prometheus string, at time.Time) string {
 			case value > 0 && (isLag || slices.Contains(varyingPanels, p.Title)):
 				lines = append(lines, legend+">0")
 			default:
-				twoDigits, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", value), 64)
 				lines = append(lines, fmt.Sprint(legend, "=", twoDigits))
 			}
 		}

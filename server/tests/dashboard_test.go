@@ -54,6 +54,7 @@ type incident struct {
 	began   time.Time
 	servers []*servertest.Replica
 	nodes   []*quorumtest.Wire
+	stores  []*quorum.Memory
 	// samples is in the OpenMetrics format.
 	samples strings.Builder
 	stages  []stage
@@ -78,12 +79,16 @@ func recordIncident(t *testing.T) *incident {
 
 	for name, definition := range map[string]string{
 		"lock":    `{"limit":1}`,
+		"hung":    `{"limit":1}`,
 		"pool":    `{"limit":200}`,
 		"rate":    `{"budgets":{"requests":{"rate":"10/s"}}}`,
 		"quota":   `{"budgets":{"tokens":{"quota":6000000,"per":"day"}}}`,
 		"tenants": `{"limit":8,"share_by":"user","policy":{"name":"builtin:size","config":"bytes 10"}}`,
 	} {
 		s.ExpectStatus(201, "PUT", "/v1/semaphores/"+name, definition)
+	}
+	for range 3 { // These leases show the usual hold time.
+		s.ExpectStatus(200, "POST", "/v1/release", "lease="+s.MustAcquire("hung", ""))
 	}
 	post(1, 200, "lock/acquire", "ttl=0")
 	post(100, 200, "pool/acquire", "ttl=1h")
@@ -112,31 +117,52 @@ func recordIncident(t *testing.T) *incident {
 	for ref := range 90 {
 		channel.Send(`{"type":"acquire","ref":"%d","semaphore":"lock","wait":"1h"}`, ref)
 	}
+	for _, ref := range []string{"holder", "waiter"} {
+		channel.Send(`{"type":"acquire","ref":%q,"semaphore":"hung","wait":"1h"}`, ref)
+	}
 	c.runStage("refusals", 1, steadyLoad)
 
 	dead := func(context.Context, string, func() error) error { return errors.New("connection refused") }
 	c.nodes[2].Set(dead)
 	c.runStage("lost node", 5, steadyLoad)
 
+	// Each counter was missing one rate interval ago, and must not count as new.
+	steadyLoad()
+	c.awaitScrapeTime()
+	c.runStage("scrape gap", 4, steadyLoad)
+
 	c.nodes[1].Set(dead)
 	c.scrape()
 	c.runStage("lost quorum", 5, func() { post(1, 503, "rate/consume", "") })
+
+	// Without the follower's report, the leader cannot skip the recovery pause.
+	testenv.NoError(t, c.servers[1].Shutdown(t.Context()))
+	c.servers = c.servers[:1]
+	for i, node := range c.nodes {
+		c.stores[i].Forget()
+		node.Set(answerAfter2ms)
+	}
+	c.runStage("lost data", 5, func() {})
 
 	c.servers = nil // Prometheus cannot tell a dead server from one that it does not scrape.
 	c.runStage("no server", 5, func() {})
 	return c
 }
 
-// startIncident starts the cluster. The first server leads, and each node takes 2 ms to answer.
+func answerAfter2ms(_ context.Context, _ string, deliver func() error) error {
+	time.Sleep(2 * time.Millisecond)
+	return deliver()
+}
+
+// startIncident starts the cluster. The first server leads.
 func startIncident(t *testing.T) *incident {
 	c := &incident{began: time.Now()}
 	var nodes []engine.Node
 	for _, name := range []string{"a", "b", "c"} {
-		wire := quorumtest.NewWire(quorum.NewMemory(name))
-		wire.Set(func(_ context.Context, _ string, deliver func() error) error {
-			time.Sleep(2 * time.Millisecond)
-			return deliver()
-		})
+		store := quorum.NewMemory(name)
+		c.stores = append(c.stores, store)
+		wire := quorumtest.NewWire(store)
+		wire.Set(answerAfter2ms)
 		c.nodes = append(c.nodes, wire)
 		nodes = append(nodes, wire)
 	}
@@ -167,9 +193,12 @@ func (c *incident) runStage(name string, scrapes int, load func()) {
 	c.stages = append(c.stages, stage{name, time.Now().Add(time.Second)})
 }
 
-// scrape waits for the next multiple of scrapeInterval, and records the metrics of the servers.
+// awaitScrapeTime waits for the next multiple of scrapeInterval.
+func (c *incident) awaitScrapeTime() { time.Sleep(scrapeInterval - time.Since(c.began)%scrapeInterval) }
+
+// scrape records the metrics of the servers when the next scrape is due.
 func (c *incident) scrape() {
-	time.Sleep(scrapeInterval - time.Since(c.began)%scrapeInterval)
+	c.awaitScrapeTime()
 	now := time.Now().Unix()
 	for i, s := range c.servers {
 		target := fmt.Sprintf(`job="permitd",instance="server%d"`, i+1)
