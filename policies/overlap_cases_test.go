@@ -106,13 +106,14 @@ func TestAnOverlappingChangeDiscardsTheRunnerThatIsBeingMade(t *testing.T) {
 	}
 }
 
-// A request and a shadow wait for the only slot of their policy, which is deleted meanwhile.
+// A request and a shadow each wait for their only slot at a policy, which is deleted meanwhile.
 func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		h, _ := newHost(t, Config{Engine: Interpreter, Slots: 1})
 		mustPut(t, h, "p", constantPolicy(3))
 		r := h.policies["p"].versions[sumOf(constantPolicy(3))].runner
 		r.acquireSlot(r.slots, &request{})
+		r.acquireSlot(r.shadowSlots, &request{})
 		b := engine.Binding{Name: "p", Timeout: generousTimeout}
 		var weighed engine.Acquire
 		var err error
@@ -124,6 +125,7 @@ func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
 
 		testenv.NoError(t, h.Delete(t.Context(), "p", Change{}))
 		releaseSlot(r.slots)
+		releaseSlot(r.shadowSlots)
 		<-done
 		synctest.Wait()
 
