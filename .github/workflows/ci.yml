@@ -1,4 +1,4 @@
-# Runs .ci/run, make test-go on Go 1.27 and macOS, the clients, Redis and the balancers on their newest versions, make race, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Runs .ci/run, make test-go on Go 1.27 and macOS, the clients, Redis and the balancers on their newest versions, make race, make sim, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
 name: CI
 on:
   push:
@@ -91,6 +91,15 @@ jobs:
       - uses: actions/checkout@v5
       - run: make race
 
+  sim:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.26", check-latest: true}
+      - run: make sim
+
   model-check:
     runs-on: ubuntu-latest
     timeout-minutes: 20
@@ -159,7 +168,7 @@ jobs:
   release:
     if: startsWith(github.ref, 'refs/tags/v')
     # The newest-* jobs are left out, because another project's release can break them at any time.
-    needs: [ci, race, model-check, mutate, govulncheck, platforms, image]
+    needs: [ci, race, sim, model-check, mutate, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write
