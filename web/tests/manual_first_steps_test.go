@@ -29,10 +29,10 @@ func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
 	}
 }
 
-// quickStart returns the three blocks that follow the make commands in the README.
+// quickStart returns the three lines of the block that follows make run in the README.
 func quickStart(t *testing.T) (acquire, response, release string) {
-	blocks := blocksOf(readPage(t, "../../README.md"))
-	return strings.TrimSpace(blocks[2].text), blocks[3].text, strings.TrimSpace(blocks[4].text)
+	lines := strings.Split(blocksOf(readPage(t, "../../README.md"))[1].text, "\n")
+	return strings.TrimPrefix(lines[0], "$ "), lines[1], strings.TrimPrefix(lines[2], "$ ")
 }
 
 func TestTheQuickStartAcquiresReleasesAndPrintsARefusal(t *testing.T) {

@@ -133,9 +133,6 @@ func TestTheExamplesOfTheManualAndTheReadmesAreSafeToCopy(t *testing.T) {
 	acquire, _, release := quickStart(t)
 	for _, file := range documents() {
 		for _, b := range blocksOf(readPage(t, file)) {
-			if text := strings.TrimSpace(b.text); text == acquire || text == release {
-				continue // A person types these two commands, and reads their responses.
-			}
 			where := fmt.Sprintf("%s:%d", file, b.line)
 			switch b.language {
 			case "sh", "bash":
@@ -143,6 +140,9 @@ func TestTheExamplesOfTheManualAndTheReadmesAreSafeToCopy(t *testing.T) {
 			case "console":
 				for _, step := range strings.Split("\n"+b.text, "\n$ ")[1:] {
 					command, _ := cutCommand(step)
+					if command == acquire || command == release {
+						continue // A person types these two commands, and reads their responses.
+					}
 					expectSafeToCopy(t, where, command)
 				}
 			}
