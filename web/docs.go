@@ -24,25 +24,25 @@ import (
 
 // This file renders the manual from the Markdown in docs/, and serves it with the text for its search.
 
-// contents lists the files in docs/ as the navigation shows them. People link to pages, so whoever removes or renames a
-// released page must add its old name to moved.
+// contents lists the files in docs/ as the navigation shows them. The first part is the README's reading path.
+// People link to pages, so whoever removes or renames a released page must add its old name to moved.
 var contents = []struct {
 	title string
 	names []string
 }{
-	{"Start", []string{"index", "tutorial", "how-it-works", "console", "limits", "faq"}},
-	{"APIs and languages", []string{
-		"api", "hold-streams", "channel", "run", "clients", "python", "javascript", "go", "java",
+	{"Start", []string{
+		"index", "tutorial", "limits", "leases", "queue", "rates", "run", "clients", "api", "guarantees", "operating",
 	}},
-	{"Concepts", []string{"leases", "queue", "retries", "semaphores", "rates", "tenants", "policies", "guarantees"}},
+	{"Concepts", []string{"how-it-works", "semaphores", "retries", "tenants", "policies"}},
+	{"APIs and languages", []string{"hold-streams", "channel", "python", "javascript", "go", "java"}},
 	{"Guides", []string{
-		"scripts", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
+		"scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
 		"adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
 	}},
-	{"Deploying", []string{"operating", "docker", "security", "redis", "monitoring"}},
+	{"Production", []string{"docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console"}},
 	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},
 	{"When it fails", []string{"troubleshooting", "alerts", "stepping-in", "history", "redis-failures", "data-loss"}},
-	{"Reference", []string{"commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
+	{"Reference", []string{"faq", "commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
 }
 
 // moved maps each removed page of an earlier release to the page or section that has its content now.
@@ -56,7 +56,6 @@ var moved = map[string]string{
 	"changing-limits":   "trying-a-limit",
 	"openai":            "model-apis#staying-under-a-providers-rate-limits",
 	"configuration":     "operating#configuring-the-server",
-	"kubernetes":        "operating#kubernetes",
 	"benchmarks":        "performance#how-the-benchmarks-were-run",
 	"overload":          "alerts#overload",
 	"sizing":            "performance#memory",

@@ -194,6 +194,7 @@ const renamedHeadings = {
 	"limits-in-git#removing-what-the-file-lacks": "limits-in-git#pruning",
 	"limits-in-git#two-modules-that-do-not-fit-together": "limits-in-git#changing-a-module-and-its-configuration-together",
 	"operating#docker": "docker#docker",
+	"operating#rare-cases": "reverse-proxy#rare-cases",
 	"upgrading#changes-during-a-failover": "upgrading#what-behaves-differently",
 	"upgrading#lists-of-policies-and-time-zones": "upgrading#rolling-back",
 	"upgrading#load-balancers": "upgrading#what-behaves-differently",

@@ -19,7 +19,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	s := serve(t)
 	v := openTab(t, s.url+"/docs/")
 	v.waitForText("Manual", "Start", "Concepts", "Guides", "APIs and languages",
-		"Deploying", "Maintenance", "When it fails", "Reference")
+		"Production", "Maintenance", "When it fails", "Reference")
 	v.pictures("docs")
 
 	// A command looks different from its output, and a selection leaves out the prompts.
@@ -142,7 +142,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
 		"failover":               "how-it-works#failover",            // the most linked of such headings
 		"rate limit":             "rates#rates-and-quotas",
-		"kuberntes":              "operating#kubernetes", // a typo
+		"kuberntes":              "kubernetes#kubernetes", // a typo
 		"architecture":           "how-it-works#architecture",
 		"plugin":                 "policies#plugins",
 		"lock":                   "limits#a-distributed-lock-or-mutex",

@@ -21,7 +21,7 @@ type releasedHeading struct{ old, now string }
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	var lists []byte
-	for _, release := range []string{"0.10", "0.11", "0.12", "0.13", "0.14", "0.15", "0.16", "0.17", "0.18"} {
+	for _, release := range []string{"0.10", "0.11", "0.12", "0.13", "0.14", "0.15", "0.16", "0.17", "0.18", "0.19"} {
 		lists = append(lists, readPage(t, "../testdata/headings-"+release+".txt")...)
 	}
 	for line := range strings.Lines(string(lists)) {
@@ -52,6 +52,26 @@ func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
 		}
 		if h.old != h.now && leadsStraightToText(t, h.old) {
 			t.Errorf("%s exists, so a link to it stays there, want it to lead to %s", h.old, h.now)
+		}
+	}
+}
+
+// A Markdown file cannot redirect. So where a topic has got a page of its own, the old page keeps its headings as
+// invisible anchors, in a paragraph that links to the new page. The served manual leaves those anchors out.
+func TestTheMarkdownOfASplitPageKeepsItsAnchorsBesideALinkToTheNewPage(t *testing.T) {
+	t.Parallel()
+	splitFrom := map[string]string{"polling": "queue", "kubernetes": "operating", "reverse-proxy": "operating"}
+	for _, h := range releasedHeadings(t) {
+		oldPage, id, _ := strings.Cut(h.old, "#")
+		newPage, _, _ := strings.Cut(h.now, "#")
+		if splitFrom[newPage] != oldPage {
+			continue
+		}
+		_, rest, _ := strings.Cut(string(readPage(t, "../docs/"+oldPage+".md")), `<a id="`+id+`"></a>`)
+		paragraph, _, _ := strings.Cut(rest, "\n\n")
+
+		if want := "](" + newPage + ".md)"; !strings.Contains(paragraph, want) {
+			t.Errorf("%s.md has %q after the anchor %s, want a paragraph with %q", oldPage, paragraph, id, want)
 		}
 	}
 }

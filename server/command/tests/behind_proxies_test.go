@@ -53,7 +53,7 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	for name, proxy := range map[string]frontProxy{
 		"nginx.conf":   {start: startShippedNginx},
 		"haproxy.cfg":  {start: startShippedHAProxy, checksHealth: true},
-		"operating.md": {start: startNginxOfTheManual},
+		"reverse-proxy.md": {start: startNginxOfTheManual},
 		"sign-in":      {start: startSignInMock},
 		"Apache":       {start: startApacheMock, hidesHangUps: true},
 	} {
@@ -127,7 +127,7 @@ func startNginxOfTheManual(t *testing.T, server string) string {
 }
 
 func nginxSiteOfTheManual(t *testing.T) string {
-	_, example, _ := strings.Cut(readFile(t, manualDir+"operating.md"), "```nginx\n")
+	_, example, _ := strings.Cut(readFile(t, manualDir+"reverse-proxy.md"), "```nginx\n")
 	example, _, _ = strings.Cut(example, "```")
 	return "server { listen 80;\n" + example + "}"
 }

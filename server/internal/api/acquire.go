@@ -128,7 +128,7 @@ func (q *AcquireRequest) BuildAcquire(
 		a.Wait = time.Duration(*q.Wait)
 		if a.Wait > longestWait {
 			return a, BadRequest("wait", "wait may be up to %s; to wait longer, repeat an acquire with stay and a key: "+
-				"see /docs/queue#polling-for-your-turn", Duration(longestWait))
+				"see /docs/polling", Duration(longestWait))
 		}
 	}
 	var err error
