@@ -263,6 +263,12 @@ var commandScripts = map[released.Release][]commandStep{
 		{"resize db 2", "db", 0},
 		{"run db --wait 0 -- echo granted", "granted", 0},
 	},
+	released.V19: {
+		{"create sms --rate 1000/24h", "sms", 0},
+		{"consume sms=500", "you probably mean cost", 0},
+		{"consume sms --cost requests=900", "", 0},
+		{"consume sms --cost requests=900 --wait 0", "requests", 75},
+	},
 }
 
 func TestReleasedCommandLinesWork(t *testing.T) {
