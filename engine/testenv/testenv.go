@@ -38,7 +38,7 @@ var HTTP = &http.Client{Timeout: Patience}
 const commandTimeout = 8 * time.Minute
 
 // coreTools are the programs that the tests of `make test` may need.
-var coreTools = []string{"go", "sh", "redis-server", "env", "nice", "setpriv", "setsid", "timeout"}
+var coreTools = []string{"go", "sh", "redis-server", "env", "setpriv", "setsid", "timeout"}
 
 // fullVersions has the tools of which BusyBox has a smaller version, with the package that has the full one, and with
 // arguments that only the full one accepts.
