@@ -88,6 +88,54 @@ func TestTheExpectedWaitIsTheWaitThatFollows(t *testing.T) {
 	}
 }
 
+// A common rate of 10 tokens a second is empty. Requests for all its 1,000 tokens wait first, and give up after 2 s.
+// Behind them, ten tenants queue requests for one token. The last of those must be told its wait to within a second.
+func TestAForecastCountsTheBacklogOfOtherTenantsBehindAWaiterThatGivesUp(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		costlyTenants []string
+		eachQueues    int
+	}{
+		"20 s of work":                 {[]string{"costly"}, 20},
+		"hardly any work":              {[]string{"costly"}, 1},
+		"two costly tenants":           {[]string{"costly", "dear"}, 20},
+		"the last tenant's own waiter": {[]string{"tenant9"}, 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkload(t)
+			limits := Limits{Budgets: rate(10, time.Second, 1000)}
+			w.define("api", Definition{Limit: 1000, ShareBy: "tenant", Limits: &limits})
+			ask := func(tenant string, cost int64, wait time.Duration, then func(Event)) {
+				c := client{name: tenant, cost: cost}
+				w.acquireThen(c.request(wait), then)
+			}
+			ignore := func(Event) {}
+			ask("first", 1000, 0, ignore)
+			for _, tenant := range c.costlyTenants {
+				ask(tenant, 1000, 2*time.Second, ignore)
+			}
+			for i := range 10*c.eachQueues - 1 {
+				ask(fmt.Sprint("tenant", i%10), 1, WaitMax, ignore)
+			}
+
+			var told, waited time.Duration
+			ask("tenant9", 1, WaitMax, func(e Event) {
+				if e.Waiting != nil && told == 0 {
+					told = e.Waiting.Estimate.Expected
+				}
+				if e.Granted != nil {
+					waited = e.Granted.Waited
+				}
+			})
+			w.run(time.Minute)
+
+			if waited == 0 || (told-waited).Abs() > time.Second {
+				t.Errorf("the last request was told %v and waited %v, want them within a second", told, waited)
+			}
+		})
+	}
+}
+
 // repeatJobs keeps c's workers busy, and spreads their starts over the time within. After a warm-up of a minute, it
 // calls report with the first estimate and the real length of each wait.
 func (w *workload) repeatJobs(c client, within time.Duration, report func(told, waited time.Duration)) {
