@@ -117,8 +117,8 @@ func endResponse(t *testing.T, reply *datadriven.TestData, result exchange.Resul
 	}
 
 	effects := map[string]bool{
-		", usage missing":   s.report.MissingUsage != nil,
-		", with grace":      time.Since(began) >= l.cfg.AbortGrace,
+		", usage missing":    s.report.MissingUsage != nil,
+		", with grace":       time.Since(began) >= l.cfg.AbortGrace,
 		", ends an overload": l.overloadsInARow.Load() == 0,
 	}
 	maps.DeleteFunc(effects, func(_ string, happened bool) bool { return !happened })

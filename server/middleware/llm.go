@@ -205,7 +205,8 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 //
 // The result lists the budgets that the response did not report, although the backend has done work.
 func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status int) (missing []string) {
-	failed := s.unsent() || (!s.aborted && status >= http.StatusMultipleChoices)
+	end := s.response.end
+	failed := end == endUnsent || (end == endComplete && status >= http.StatusMultipleChoices)
 	for _, budget := range l.tokenBudgets {
 		_, found := used[budget]
 		usedNothing := (failed || s.usesNoTokens) && !found
@@ -217,7 +218,7 @@ func (l *Limiter) completeUsage(s *requestState, used map[string]int64, status i
 		if _, found := used[source.Budget]; found || failed {
 			continue
 		}
-		if !s.aborted || s.response.workDone {
+		if end != endAbandoned && end != endAnsweredEarly {
 			missing = append(missing, source.Budget)
 		}
 		// The estimate assumes the maximum output. A model that failed did not write that much, so it may pay less.

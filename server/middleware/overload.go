@@ -1,13 +1,20 @@
 package middleware
 
-// This file has Config.OverloadHold. Say the limit is 32, and the backend can take 8 calls at once. It refuses 24
-// calls, and their permits are kept, so 8 are left. Each permit that comes back tries one more call. If that is refused
-// too, the permit is kept again. The hold is random, because permits that came back together would fail together.
+// This file reads the cause and the delay of a backend's refusal, and has Config.OverloadHold.
+//
+// Say the limit is 32, and the backend can take 8 calls at once. It refuses 24 calls, and their permits are kept, so 8
+// are left. Each permit that comes back tries one more call. If that is refused too, the permit is kept again. The hold
+// is random, because permits that came back together would fail together.
 
 import (
+	"bytes"
+	"compress/gzip"
+	"io"
 	"math/rand/v2"
 	"net/http"
+	"regexp"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
@@ -26,7 +33,57 @@ const (
 	floorPauseAfter = 8
 	// floorPauseMax is the longest time for which a slot of the floor is kept.
 	floorPauseMax = time.Second
+
+	// backoffMax is the longest backoff to ask for. The server cuts it further, to the semaphore's backoff_max.
+	backoffMax = time.Hour
+	// statusOverloaded is what Anthropic's API answers when it is overloaded.
+	statusOverloaded = 529
+	// overloadBodyMax is how many bytes of an overload response are searched for its cause and a retry delay.
+	overloadBodyMax = 16 << 10
 )
+
+// retryDelayField matches the delay in a google.rpc.RetryInfo, which Gemini sends in place of Retry-After.
+var retryDelayField = regexp.MustCompile(`"retryDelay"\s*:\s*"([0-9.]+)s"`)
+
+func isOverload(status int) bool {
+	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == statusOverloaded
+}
+
+// readRefusal reads the cause and the delay in the start of a body, which may be compressed with gzip. The delay is 0
+// if there is none.
+func readRefusal(body []byte) (usage.Cause, time.Duration) {
+	if len(body) == 0 {
+		return usage.CauseNone, 0
+	}
+	if unzipped, err := gzip.NewReader(bytes.NewReader(body)); err == nil {
+		body, _ = io.ReadAll(io.LimitReader(unzipped, overloadBodyMax)) // The start of a truncated body will do.
+	}
+	cause, delay := usage.ReadError(body)
+	if match := retryDelayField.FindSubmatch(body); match != nil {
+		delay = retryAfter(http.Header{"Retry-After": {string(match[1])}})
+	}
+	return cause, min(delay, backoffMax)
+}
+
+// retryAfter reads Retry-After-Ms, or Retry-After in seconds or as a date. It returns 0 if neither is valid.
+func retryAfter(h http.Header) time.Duration {
+	if ms, err := strconv.ParseFloat(h.Get("Retry-After-Ms"), 64); err == nil && ms > 0 {
+		return time.Duration(min(ms*float64(time.Millisecond), float64(backoffMax)))
+	}
+	value := h.Get("Retry-After")
+	if seconds, err := strconv.ParseFloat(value, 64); err == nil && seconds > 0 {
+		return time.Duration(min(seconds, backoffMax.Seconds()) * float64(time.Second))
+	}
+	until, err := http.ParseTime(value)
+	if err != nil {
+		return 0
+	}
+	now, err := http.ParseTime(h.Get("Date")) // the sender's clock may differ from ours
+	if err != nil {
+		now = time.Now()
+	}
+	return min(max(0, until.Sub(now)), backoffMax)
+}
 
 // DrainOverloadHolds waits until no request waits, no request runs, or 10 s have passed, and then calls
 // EndOverloadHolds. Until then, waiting requests reach the backend no faster than it can take them. Pass it to the HTTP
@@ -65,7 +122,7 @@ func (l *Limiter) refusalCause(s *requestState, w *responseWriter) usage.Cause {
 	switch {
 	case s.exchange.TimedOut:
 		return usage.CauseLoad
-	case s.unsent(), s.exchange.Result == exchange.Failed:
+	case s.response.end == endUnsent, s.exchange.Result == exchange.Failed:
 		// The proxy has written this response itself, so the status says nothing about the upstream's load.
 		return usage.CauseNone
 	case isOverload(w.status):
@@ -114,7 +171,7 @@ func (l *Limiter) countOverloads(s *requestState, cause usage.Cause) int64 {
 	case s.exchange.Permit == nil: // A health check succeeds even during an overload.
 	case cause == usage.CauseLoad:
 		return l.overloadsInARow.Add(1)
-	case cause == usage.CauseNone && s.followsOverload && !s.aborted && !s.unsent():
+	case cause == usage.CauseNone && s.followsOverload && s.response.end == endComplete:
 		l.overloadsInARow.Store(0)
 	}
 	return l.overloadsInARow.Load()

@@ -2,37 +2,17 @@ package middleware
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
-	"compress/gzip"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"net/http"
-	"regexp"
 	"strconv"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/exchange"
 	"github.com/permitd/permitd/server/internal/usage"
 )
-
-const (
-	// backoffMax is the longest backoff to ask for. The server cuts it further, to the semaphore's backoff_max.
-	backoffMax = time.Hour
-	// statusOverloaded is what Anthropic's API answers when it is overloaded.
-	statusOverloaded = 529
-	// overloadBodyMax is how many bytes of an overload response are searched for its cause and a retry delay.
-	overloadBodyMax = 16 << 10
-)
-
-// retryDelayField matches the delay in a google.rpc.RetryInfo, which Gemini sends in place of Retry-After.
-var retryDelayField = regexp.MustCompile(`"retryDelay"\s*:\s*"([0-9.]+)s"`)
-
-func isOverload(status int) bool {
-	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == statusOverloaded
-}
 
 // responseWriter passes the handler's response on, and records its status, its real cost and any retry delay.
 type responseWriter struct {
@@ -156,6 +136,49 @@ func (w *responseWriter) CloseNotify() <-chan bool {
 	return closed
 }
 
+// ending says how a request has ended. Its charge, its outcome and its grace follow from that.
+type ending int
+
+const (
+	// endComplete means that the backend has finished its response, which may be an error.
+	endComplete ending = iota
+	// endUnsent means that the backend has not begun, because the request got no permit or could not be delivered.
+	endUnsent
+	// endAbandoned means that the request was aborted, with no sign that the backend had done any work.
+	endAbandoned
+	// endInterrupted means that the request was aborted after the backend had probably incurred a cost.
+	endInterrupted
+	// endUndelivered means that the caller has left, but the backend's reply is whole, so its token counts are final.
+	endUndelivered
+	// endAnsweredEarly is like endUndelivered, but the reply has no output and came before the end of the upload.
+	endAnsweredEarly
+)
+
+// aborted reports whether the request ended before its work did.
+func (e ending) aborted() bool { return e != endComplete && e != endUnsent }
+
+// classify returns the ending of a request whose handler has returned or panicked.
+func (w *responseWriter) classify(meter *usage.Meter, panicked bool) ending {
+	s := w.state
+	callerLeft := w.broken() || s.body.source.Context().Err() != nil
+	workDone := meter.Seen().Output > 0 || (callerLeft && s.body.complete())
+	switch {
+	case s.exchange.Result == exchange.Unsent:
+		return endUnsent
+	case !w.cutShort(panicked):
+		return endComplete
+	// An error may only report that the handler was cancelled, which does not make the call free.
+	case callerLeft && meter.WholeObject() && !meter.Failed():
+		if workDone {
+			return endUndelivered
+		}
+		return endAnsweredEarly
+	case workDone, w.status == http.StatusOK && meter.CostAtEnd() && !meter.WholeObject():
+		return endInterrupted
+	}
+	return endAbandoned
+}
+
 // cutShort reports whether the request was aborted before its response was complete. A caller that leaves after the
 // last byte, or after the last event of a model's stream, has not aborted its request.
 func (w *responseWriter) cutShort(panicked bool) bool {
@@ -172,8 +195,9 @@ func (w *responseWriter) cutShort(panicked bool) bool {
 	}
 }
 
-// responseSummary is what a response that has ended reports in its headers and its body.
+// responseSummary says how a response has ended, and what it reports in its headers and its body.
 type responseSummary struct {
+	end ending
 	// used has the costs, by budget, and roundedUp lists the budgets whose amount was between 0 and 1.
 	used      map[string]int64
 	roundedUp []string
@@ -181,19 +205,18 @@ type responseSummary struct {
 	leastTokens usage.Tokens
 	// modelFailed means that the model's reply has ended in an error.
 	modelFailed bool
-	// workDone means that the backend has probably incurred a cost, even if the request was aborted.
-	workDone bool
 	// cause and retryDelay describe a refusal. Until Limiter.settle, the delay leaves out responseWriter.backoff.
 	cause      usage.Cause
 	retryDelay time.Duration
 }
 
 // finish ends the response, and returns what it reports.
-func (w *responseWriter) finish() (r responseSummary) {
+func (w *responseWriter) finish(panicked bool) (r responseSummary) {
 	meter := w.meter
 	if meter == nil {
 		meter = usage.NewMeter(w.ResponseWriter, w.Header(), w.outerEncoding, w.sources, false /* hideUsage */)
 	}
+	r.end = w.classify(meter, panicked)
 	seen := meter.Seen()
 	r.leastTokens = usage.Tokens{Input: max(w.state.estimatedInput, seen.Input), Output: seen.Output}
 	r.modelFailed = meter.Failed()
@@ -206,48 +229,7 @@ func (w *responseWriter) finish() (r responseSummary) {
 		r.cause = max(r.cause, cause)
 		r.retryDelay = cmp.Or(r.retryDelay, min(delay, backoffMax))
 	}
-	callerLeft := w.broken() || w.state.body.source.Context().Err() != nil
-	replyBrokeOff := w.status == http.StatusOK && meter.CostAtEnd() && !meter.WholeObject()
-	r.workDone = seen.Output > 0 || replyBrokeOff || (callerLeft && w.state.body.complete())
-	// An error may only report that the handler was cancelled, which does not make the call free.
-	onlyUndelivered := callerLeft && meter.WholeObject() && !meter.Failed()
-	r.used = meter.Finish(w.Header(), w.state.aborted && !onlyUndelivered)
+	r.used = meter.Finish(w.Header(), r.end == endAbandoned || r.end == endInterrupted)
 	r.roundedUp = meter.RoundedUp()
 	return r
-}
-
-// readRefusal reads the cause and the delay in the start of a body, which may be compressed with gzip. The delay is 0
-// if there is none.
-func readRefusal(body []byte) (usage.Cause, time.Duration) {
-	if len(body) == 0 {
-		return usage.CauseNone, 0
-	}
-	if unzipped, err := gzip.NewReader(bytes.NewReader(body)); err == nil {
-		body, _ = io.ReadAll(io.LimitReader(unzipped, overloadBodyMax)) // The start of a truncated body will do.
-	}
-	cause, delay := usage.ReadError(body)
-	if match := retryDelayField.FindSubmatch(body); match != nil {
-		delay = retryAfter(http.Header{"Retry-After": {string(match[1])}})
-	}
-	return cause, min(delay, backoffMax)
-}
-
-// retryAfter reads Retry-After-Ms, or Retry-After in seconds or as a date. It returns 0 if neither is valid.
-func retryAfter(h http.Header) time.Duration {
-	if ms, err := strconv.ParseFloat(h.Get("Retry-After-Ms"), 64); err == nil && ms > 0 {
-		return time.Duration(min(ms*float64(time.Millisecond), float64(backoffMax)))
-	}
-	value := h.Get("Retry-After")
-	if seconds, err := strconv.ParseFloat(value, 64); err == nil && seconds > 0 {
-		return time.Duration(min(seconds, backoffMax.Seconds()) * float64(time.Second))
-	}
-	until, err := http.ParseTime(value)
-	if err != nil {
-		return 0
-	}
-	now, err := http.ParseTime(h.Get("Date")) // the sender's clock may differ from ours
-	if err != nil {
-		now = time.Now()
-	}
-	return min(max(0, until.Sub(now)), backoffMax)
 }
