@@ -15,8 +15,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// Votes are small and a state is large, so a server on a slow link can win every election and finish none. It must then
-// "sit out": take a longer election timeout, so that a healthy server gets a turn (slow.go).
+// Votes are small and a state is large, so a server on a slow link can win every election and finish none. Its retries
+// then count as silence, so that a healthy server gets a turn (slow.go).
 //
 // The tests run on in-memory nodes in virtual time, behind the bottlenecks of slow_network_test.go. Speeds are in
 // kbit/s. A call times out after 2 s, so one entry of goPolicy never arrives at 1000 kbit/s or less. The fault
@@ -111,23 +111,19 @@ func (s *slowServer) setFault(fault quorumtest.Fault) {
 	}
 }
 
-// The healthy server starts when the slow one has won the votes. From then on, its election timeout passes only if the
-// slow server sits out. A server that has seen another leader does so after one failed read. Otherwise it first wastes
-// 10 s, and a read that makes progress may take a minute. Hence the different bounds.
+// The healthy server starts when the slow one has won the votes. From then on, its election timeout passes only because
+// the retries of the slow server count as silence.
 func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 	for name, test := range map[string]struct {
 		state     []quorum.Entry
 		sawLeader bool
-		within    time.Duration
 		// With a lucky election timeout, the healthy server gets in between two terms anyway. Repeats rule that out.
 		repeats int
 	}{
-		"it could read the state slowly": {
-			state: leasesOf(800), sawLeader: true, within: 25 * time.Second, repeats: 15,
-		},
-		"it can never read the state":     {state: goPolicy(), sawLeader: true, within: 25 * time.Second},
-		"it has seen no other server":     {state: goPolicy(), within: 35 * time.Second},
-		"it would read for over a minute": {state: leasesOf(4000), within: 95 * time.Second},
+		"it could read the state slowly":  {state: leasesOf(800), sawLeader: true, repeats: 15},
+		"it can never read the state":     {state: goPolicy(), sawLeader: true},
+		"it has seen no other server":     {state: goPolicy()},
+		"it would read for over a minute": {state: leasesOf(4000)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for range 1 + test.repeats {
@@ -145,7 +141,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 
 					healthy := c.startServer("healthy", unlimited)
 
-					c.awaitLeader(test.within)
+					c.awaitLeader(15 * time.Second)
 					if !healthy.isLeader() {
 						t.Error("the slow server leads, want the healthy one")
 					}
@@ -156,7 +152,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 }
 
 // The slow server hears of the new leader from one node, while its last polls of the others show a long silence.
-func TestAServerThatSatOutDoesNotDeposeTheNewLeader(t *testing.T) {
+func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 	for range 10 { // The order of the polls is random.
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, goPolicy())
@@ -175,12 +171,12 @@ func TestAServerThatSatOutDoesNotDeposeTheNewLeader(t *testing.T) {
 	}
 }
 
-func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
+func TestAServerThatWasSlowIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
 		slow := c.startServer("slow", 500)
 		c.first.Close()
-		time.Sleep(time.Minute) // The slow server fails to read the state, and sits out.
+		time.Sleep(time.Minute) // The slow server keeps failing to read the state.
 		healthy := c.startServer("healthy", unlimited)
 		c.awaitLeader(20 * time.Second)
 		slow.uplink.kbits.Store(unlimited)
@@ -188,13 +184,12 @@ func TestAServerThatSatOutIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 
 		healthy.Close()
 
-		c.awaitLeader(time.Second) // Sitting out would take over 6 s.
+		c.awaitLeader(time.Second)
 	})
 }
 
-// Elections that fail through the nodes' fault must not delay the next one. The outages are both shorter and longer
-// than the 10 s of failed elections after which a server sits out.
-func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
+// Elections that fail through the nodes' fault must not delay the next one.
+func TestALoneServerLeadsSoonAfterAnOutage(t *testing.T) {
 	// Elections time out shortly after a multiple of 100 ms. An outage that ends just then is the next test's case.
 	const shortest = 8*time.Second + 70*time.Millisecond
 	for name, o := range map[string]outage{
@@ -220,9 +215,9 @@ func TestALoneServerDoesNotSitOutAfterAnOutage(t *testing.T) {
 	}
 }
 
-// At the end of an outage the nodes vote, but their answers are too late. A slow server sees the same, so this server
-// sits out.
-func TestALoneServerSitsOutOnceIfAnOutageEndsWithLateVotes(t *testing.T) {
+// At the end of an outage the nodes vote, but their answers are too late. A slow server sees the same, but this
+// server has nobody to give way to.
+func TestALoneServerLeadsSoonAfterAnOutageThatEndsWithLateVotes(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(1))
 		c.first.setFault(outage{calls: []string{"promise", "write"}, hangs: true}.until(time.Now().Add(time.Hour)))
@@ -239,7 +234,7 @@ func TestALoneServerSitsOutOnceIfAnOutageEndsWithLateVotes(t *testing.T) {
 		})
 		<-voted
 
-		c.awaitLeader(10 * time.Second) // The call times out after 2 s, and sitting out takes up to 7 s and a poll.
+		c.awaitLeader(3 * time.Second) // The call times out after 2 s.
 	})
 }
 
