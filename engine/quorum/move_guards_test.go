@@ -387,6 +387,36 @@ func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
 	})
 }
 
+// A move to another prefix is killed after 0, 1, 2 and more changes, and then replaced by a move to the same addresses
+// with the old prefix. That gives node a the label which the first move would have given it. A server with the flags of
+// the first move must not take that for its own mark, and open a copy that lacks the lease.
+func TestAMoveThatWasReplacedOpensNoOutdatedCopy(t *testing.T) {
+	for changes, replaceable := 0, true; replaceable; changes++ {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			oldPrefix, newPrefix := newCluster(t, 3), newCluster(t, 3)
+			oldPrefix.subset("a").mustServe(quorum.Entry{Key: "fence", Value: "1"})
+			first := func(fault quorumtest.Fault) quorum.MoveConfig {
+				return quorum.MoveConfig{From: oldPrefix.subset("a").wired(fault), To: newPrefix.wired(fault), Note: "new"}
+			}
+			_ = quorum.Move(t.Context(), first(killedAfter(changes))) // It may fail with errKilled.
+			replaceable = move(oldPrefix.subset("a"), oldPrefix, nil) == nil
+			if !replaceable {
+				return
+			}
+			oldPrefix.mustServe(heldLease...)
+
+			_, startErr := quorum.EnsureMoved(t.Context(), first(nil))
+			moveErr := quorum.Move(t.Context(), first(nil))
+
+			if !errors.Is(startErr, quorum.ErrOtherCluster) || !errors.Is(moveErr, quorum.ErrOtherCluster) {
+				t.Errorf("after %d changes: the start got %v and the move got %v, want %v for both",
+					changes, startErr, moveErr, quorum.ErrOtherCluster)
+			}
+			oldPrefix.expectLease("abc")
+		})
+	}
+}
+
 func TestEnsureMovedDoesNotWaitForANewNodeWithForeignData(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 2)
