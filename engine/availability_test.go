@@ -37,6 +37,45 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	}
 }
 
+// Nobody reaches the leader a, and a reaches only the nodes. It keeps renewing a lease whose holder it has lost, which
+// is no sign of a caller. Whatever the callers of b do, b must lead from 16 s on.
+func TestTheReplicaThatCallersReachEndsUpLeading(t *testing.T) {
+	for name, call := range map[string]func(*testing.T, *Engine, Lease){
+		"they acquire": func(_ *testing.T, e *Engine, _ Lease) {
+			requestLease(e, mutexRequest("db", noWait), notRenewed)
+		},
+		"they attach": func(_ *testing.T, e *Engine, l Lease) {
+			e.AttachCall("", l.Secret, false, Call{}, func(Event) {})
+		},
+		"they renew": func(_ *testing.T, e *Engine, l Lease) {
+			e.RenewThen("", l.Secret, 0, func(Lease, error) {})
+		},
+		"they release": func(_ *testing.T, e *Engine, l Lease) {
+			e.ReleaseCallThen("", l.Secret, "", 0, Usage{}, func(Released, error) {})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
+				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
+				requestLease(a, mutexRequest("stranded", noWait), autoRenewed).awaitGrant(t)
+				lease := requestLease(b, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
+
+				n.mute("a", true)
+
+				for elapsed := time.Duration(0); elapsed < time.Minute; elapsed += time.Second {
+					if leader, _ := b.Leader(); elapsed >= 16*time.Second && !leader.Self {
+						t.Fatalf("after %v, %q leads, want b", elapsed, leader.Announce)
+					}
+					call(t, b, lease)
+					time.Sleep(time.Second)
+				}
+				n.mute("a", false)
+			})
+		})
+	}
+}
+
 // The node restarts from a snapshot while a lease of an hour is held, so grants pause for an hour. An operator ends the
 // pause. The follower and all waiters must learn that, and the next leader must not bring the pause back.
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {

@@ -70,6 +70,7 @@ func sendLeaseCommand[T any](
 	e *Engine, semaphoreName, secret string,
 	makeCommand func(ref semaphore.Ref) command, result func(*answer) T, done func(T, error),
 ) {
+	e.quorum.NoteCaller()
 	var none T
 	ref, err := e.leaseRef(semaphoreName, secret)
 	if err != nil {

@@ -10,6 +10,10 @@ import (
 // A candidate that is busy must not be taken for dead, and a leader that no replica can connect to must be replaced.
 // Replicas see each other only through the nodes, so they leave two signals there: a candidate's heartbeat, and a
 // leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
+//
+// Say nobody reaches the leader A from 0 s on, and A reaches nothing but the nodes. B replaces, or "challenges", A at
+// 7 s. A cannot know that the fault is its own, and challenges B at 11 s. Callers reach only B, which earns B a second
+// challenge at 14 s. No replica gets a third, so two replicas that both have callers stop changing places.
 
 const (
 	// soloMark begins KeyLeader while no other replica is connected to the leader. The term follows it, so a release
@@ -72,14 +76,22 @@ func (l *link) watchLeader(record Record) {
 	}
 	writesWithFollowers := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
 	if writesWithFollowers && l.polledAt.Sub(l.leaderSince) >= stableAfter {
-		l.r.challengedTerm = 0
+		l.r.challenges = 0
 	}
 }
+
+// NoteCaller records that a caller has just reached this replica. Of two replicas that cannot reach each other, one
+// that callers reach ends up leading. It never blocks.
+func (r *Replica) NoteCaller() { r.hasCaller.Store(true) }
 
 // mayChallenge reports whether this replica may replace a living leader that no replica reaches. The caller must hold
 // Replica.mu.
 func (r *Replica) mayChallenge() bool {
-	if r.challengedTerm != 0 { // rule: a replica replaces an unreachable leader once, until a leader is reached
+	allowed := 1
+	if r.hasCaller.Load() { // rule: a replica that callers reach gets a second challenge
+		allowed = 2
+	}
+	if r.challenges >= allowed { // rule: the challenges of a replica are limited, until a leader is reached
 		return false
 	}
 	return r.cfg.Announce != ""

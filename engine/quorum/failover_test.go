@@ -164,6 +164,50 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	})
 }
 
+// No replica reaches the other, so each leader sets the mark. a leads first. Only callers that still arrive count,
+// since a may have had callers until it was cut off.
+func TestAReplicaThatCallersReachGetsOneMoreChallenge(t *testing.T) {
+	for _, test := range []struct{ callersReach, wantLeaders string }{
+		{callersReach: "", wantLeaders: "aba"},
+		{callersReach: "a", wantLeaders: "aba"},
+		{callersReach: "b", wantLeaders: "abab"},
+		{callersReach: "ab", wantLeaders: "ababa"},
+	} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			c := newCluster(t, 3)
+			leaders := make(chan string, 100)
+			replicas := map[rune]*replica{}
+			for _, name := range "ab" {
+				replicas[name] = c.start(string(name), func(cfg *quorum.Config) {
+					cfg.Lead = func(reign *quorum.Reign) {
+						leaders <- string(name)
+						reign.SetSolo(true)
+						<-reign.Done()
+					}
+				})
+				defer replicas[name].Close()
+				replicas[name].NoteCaller()
+				time.Sleep(2 * time.Second)
+			}
+
+			for range 60 {
+				for _, name := range test.callersReach {
+					replicas[name].NoteCaller()
+				}
+				time.Sleep(time.Second)
+			}
+
+			got := ""
+			for len(leaders) > 0 {
+				got += <-leaders
+			}
+			if got != test.wantLeaders {
+				t.Errorf("callers reach %q: the leaders were %s, want %s", test.callersReach, got, test.wantLeaders)
+			}
+		})
+	}
+}
+
 // A follower calls Suspect if the leader's port refuses it, which cuts its election timeout to 250 ms at most. A living
 // leader calls Reassure, which writes often enough even for that timeout.
 func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {

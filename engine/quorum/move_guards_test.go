@@ -396,7 +396,8 @@ func TestAMoveThatWasReplacedOpensNoOutdatedCopy(t *testing.T) {
 			oldPrefix, newPrefix := newCluster(t, 3), newCluster(t, 3)
 			oldPrefix.subset("a").mustServe(quorum.Entry{Key: "fence", Value: "1"})
 			first := func(fault quorumtest.Fault) quorum.MoveConfig {
-				return quorum.MoveConfig{From: oldPrefix.subset("a").wired(fault), To: newPrefix.wired(fault), Note: "new"}
+				from := oldPrefix.subset("a").wired(fault)
+				return quorum.MoveConfig{From: from, To: newPrefix.wired(fault), Note: "new"}
 			}
 			_ = quorum.Move(t.Context(), first(killedAfter(changes))) // It may fail with errKilled.
 			replaceable = move(oldPrefix.subset("a"), oldPrefix, nil) == nil

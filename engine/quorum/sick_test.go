@@ -82,6 +82,8 @@ func (c *slowCluster) longestPause(during time.Duration) (longest time.Duration)
 	return max(longest, time.Since(last))
 }
 
+// A call that hangs or is slow can collide with the healthy server's election, which then starts again. Even so, the
+// pause must stay within the 8 s that a job with the default TTL survives.
 func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 	sickLeader := func(fault quorumtest.Fault) func(*slowCluster) {
 		return func(c *slowCluster) {
@@ -106,10 +108,10 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 	}{
 		{"the leader is reset before each write", sickLeader(resetAt("write")), 4 * time.Second},
 		{"the leader is reset after each write", sickLeader(resetAfter("write")), 4 * time.Second},
-		{"the writes of the leader hang", sickLeader(hangAt("write")), 6 * time.Second},
+		{"the writes of the leader hang", sickLeader(hangAt("write")), 8 * time.Second},
 		{"a candidate is reset at each read", sickCandidate(resetAt("read")), 4 * time.Second},
-		{"the reads of a candidate hang", sickCandidate(hangAt("read")), 4 * time.Second},
-		{"a candidate is 600 ms away", sickCandidate(latency(600*time.Millisecond, 0)), 6 * time.Second},
+		{"the reads of a candidate hang", sickCandidate(hangAt("read")), 8 * time.Second},
+		{"a candidate is 600 ms away", sickCandidate(latency(600*time.Millisecond, 0)), 8 * time.Second},
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s, with %d nodes", test.name, nodes), func(t *testing.T) {
@@ -123,7 +125,6 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 					})
 				}
 
-				t.Log(slices.Min(pauses), slices.Max(pauses))
 				if slices.Max(pauses) > test.pauseMax {
 					t.Errorf("commits paused for %v, want at most %v each time", pauses, test.pauseMax)
 				}

@@ -245,6 +245,11 @@ func TestEachReasonToCampaign(t *testing.T) {
 		"a leader without any": {
 			node: func(n *Node) { n.LeaderAge = 5 * time.Second; n.LeaderSolo = true }, want: LeaderUnreachable,
 		},
+		"a leader briefly without any": {node: func(n *Node) { n.LeaderAge = 3 * time.Second; n.LeaderSolo = true }},
+		"the same after a challenge": {
+			self: func(s *Snapshot) { s.HasChallenged = true },
+			node: func(n *Node) { n.LeaderAge = 3 * time.Second; n.LeaderSolo = true }, want: LeaderUnreachable,
+		},
 		"no rival since a failure": {self: func(s *Snapshot) { s.CampaignTerm = term }, want: Unopposed},
 		"a split vote": {
 			self: func(s *Snapshot) { s.CampaignTerm = term; s.ID = "a" },
