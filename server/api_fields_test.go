@@ -17,11 +17,13 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
@@ -81,6 +83,11 @@ func fieldSamples(place string) map[string]fieldSample {
 			json:   message{"limit": 9},
 			inGo:   &client.Request{Limit: 9},
 			effect: func(a *acquire) { a.Limit = 9 },
+		},
+		"rate": {
+			json:   message{"rate": "10/h,burst=2"},
+			inGo:   &client.Request{Rate: "10/h,burst=2"},
+			effect: func(a *acquire) { a.Rate = &semaphore.Budget{Amount: 10, Per: time.Hour, Burst: 2} },
 		},
 		"place": {
 			json:   message{"place": place},
@@ -382,7 +389,9 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 			continue
 		}
 		_, err := c.Acquire(t.Context(), "db", *sample.inGo)
-		if !strings.Contains(fmt.Sprint(err), "unknown fields []") {
+		if field == "rate" { // Without its rate a request would pass unlimited, so the old server must refuse it.
+			assert.Contains(t, fmt.Sprint(err), "unknown fields [rate]")
+		} else if !strings.Contains(fmt.Sprint(err), "unknown fields []") {
 			t.Errorf("%s: got %v, want no unknown fields; send a new field only if the server announces its feature",
 				field, err)
 		}

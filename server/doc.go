@@ -106,6 +106,10 @@
 // it. Add the feature's name to Features in api/messages.go and to the comment in WelcomeMessage, and run
 // "make openapi". The Go client reads the names in client/connection.go.
 //
+// A field that limits the request, as "rate" does, is always sent, since it is safer to be refused than to be granted
+// without it. An older leader drops unknown fields, so a follower forwards such a request as a new command
+// (engine/wire.go).
+//
 // REST has no "welcome". There a client uses a header, or asks again without the field, as it does for "cost".
 package server
 

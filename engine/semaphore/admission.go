@@ -45,6 +45,9 @@ func (a *Acquire) Footprint() int {
 		n += wantBytes + len(want.Semaphore) + 2*len(want.Note.Reason)
 	}
 	n += costFootprint(a.Cost)
+	if a.Rate != nil {
+		n += entryBytes
+	}
 	if a.Create != nil {
 		n += definitionFootprint(a.Create)
 	}
@@ -218,11 +221,12 @@ func (s *State) isNewShare(sem *semaphore, share string) bool {
 		sem.shares.of(share) == noShare && s.ledger.Find(shareKey(sem.name, share)) == nil
 }
 
-// isNewName reports whether a request would add a balance for an unknown semaphore: sem has budgets, is not in memory,
-// and has left no balance from an earlier use.
+// isNewName reports whether a request would add a balance for an unknown semaphore: sem has budgets from a template, is
+// not in memory, and has left no balance from an earlier use.
 func (s *State) isNewName(sem *semaphore) bool {
 	_, exists := s.semaphores.Get(sem.name)
-	return !exists && sem.def.HasBudgets() && s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
+	return !exists && sem.template != "" && sem.def.HasBudgets() &&
+		s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
 }
 
 // makeRoomForSemaphores returns an error unless user may create n more semaphores by using them. To make room it evicts

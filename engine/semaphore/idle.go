@@ -27,6 +27,7 @@ import (
 const (
 	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
 	idleMany = 1000
+	// idleKept also applies to a semaphore to which requests have given only a rate.
 	idleKept = time.Minute
 	// idleMax is the number of idle names from which each new name evicts another. That bounds their memory, and keeps
 	// a failover short: a new leader loads a balance in a quarter of the time that a semaphore takes.
@@ -38,7 +39,7 @@ const (
 func (s *State) dropIfUnused(sem *semaphore) {
 	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
 	idleTimeout := sem.def.ExpiresIn // With 0 the semaphore is kept for ever.
-	if unloadEarly && sem.def.HasBudgets() {
+	if (unloadEarly && sem.def.HasBudgets()) || sem.hasOnlyCallersRate() {
 		idleTimeout = cmp.Or(idleTimeout, idleKept)
 	} else if !sem.declared {
 		idleTimeout = cmp.Or(idleTimeout, UnusedKept)

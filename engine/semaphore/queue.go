@@ -70,6 +70,8 @@ type waiter struct {
 	cost map[string]int64
 	// paidInBatch is the number of the last batch of writes that is needed to store the payment. See State.charge.
 	paidInBatch int64
+	// namesRate says that Acquire.Rate was set.
+	namesRate bool
 	// allFree is Acquire.AllFree.
 	allFree bool
 	// betweenPolls says that the latest call is over, and that the request waits on without a caller (stay.go).
@@ -137,6 +139,8 @@ type queue struct {
 	lastOwedGrants map[string]time.Duration
 
 	demand demand
+	// rateKeptUntil is the time before which no request replaces the rate. See replacementPause.
+	rateKeptUntil time.Duration
 	update positionUpdate
 }
 

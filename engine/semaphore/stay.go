@@ -137,7 +137,7 @@ func (s *State) collect(r *request, a *Acquire) {
 	s.raiseFence(r) // This also schedules the expiry.
 
 	granted := *r.lease
-	granted.Report = s.report(r.semaphores, granted.Permits, a.Cost)
+	granted.Report = s.report(r.semaphores, granted.Permits, a.Cost, a.Rate != nil)
 	s.emit(Event{ID: a.ID, Granted: &granted})
 }
 

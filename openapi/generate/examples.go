@@ -14,7 +14,7 @@ import (
 var examples = map[string]string{
 	"acquireRequest":        `{"limit":5,"ttl":"5m"}`,
 	"acquireSeveralRequest": `{"permits":{"demo-gpu":2,"demo-licence":1},"limit":5}`,
-	"consumeRequest":        `{"limit":5,"wait":"1s"}`,
+	"consumeRequest":        `{"rate":"10/m","wait":"1s"}`,
 	"consumeSeveralRequest": `{"permits":{"demo-gpu":1,"demo-licence":1},"limit":5}`,
 	"holdRequest":           `{"limit":5,"wait":"1h"}`,
 	"holdSeveralRequest":    `{"permits":{"demo-gpu":2,"demo-licence":1},"limit":5}`,

@@ -89,6 +89,11 @@ func Validate(field string, budgets map[string]Budget) (err error) {
 	return err
 }
 
+// IsPlainRate reports whether b is a valid rate that has no other fields than Amount, Per and Burst.
+func IsPlainRate(b Budget) bool {
+	return b == Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst} && b.validate("") == nil
+}
+
 func validName(field, name string) error {
 	if name == "" || len(name) > NameMax || strings.ContainsFunc(name, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '_' && r != '-'

@@ -43,6 +43,10 @@ type AcquireRequest struct {
 	// The limit with which to create the semaphore if it does not exist. A different limit later fails with
 	// `limit_mismatch`. If an operator has defined the semaphore, it is ignored.
 	Limit int `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
+	// The rate with which to create the semaphore, such as `5/m` or `10/h,burst=2`. A different rate from the same user
+	// replaces it and keeps the balance, and one from another user fails with `limit_mismatch`. If an operator has
+	// defined the semaphore, it is ignored. A request for several semaphores cannot have it.
+	Rate string `json:"rate,omitempty" example:"5/m"`
 	// The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the
 	// queue back. It also replaces `key`, so drop it once you are granted.
 	Place string `json:"place,omitempty"`
@@ -133,6 +137,9 @@ func (q *AcquireRequest) BuildAcquire(
 	}
 	var err error
 	if a.TTL, err = TTLOf(q.TTL, who); err != nil {
+		return a, err
+	}
+	if a.Rate, err = ReadRate(q.Rate); err != nil {
 		return a, err
 	}
 	if err := q.applyDeprecated(&a); err != nil {

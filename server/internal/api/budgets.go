@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
@@ -53,6 +54,30 @@ func (r Rate) MarshalText() ([]byte, error) {
 		return nil, nil
 	}
 	return []byte(parse.FormatRate(r.amount, r.per)), nil
+}
+
+// ReadRate reads the rate of a request, such as "10/h" or "10/h,burst=2". It returns nil for "". The engine checks the
+// ranges.
+func ReadRate(text string) (*rules.Budget, error) {
+	if text == "" {
+		return nil, nil
+	}
+	rate, option, hasOption := strings.Cut(text, ",")
+	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")
+	if hasOption && (!isBurst || strings.Contains(burst, "=")) {
+		return nil, BadRequest("rate", "rate takes only the option burst, once, as in 10/h,burst=2; got %.64q", text)
+	}
+	amount, per, err := parse.Rate(rate)
+	if err != nil {
+		return nil, BadRequest("rate", "rate %v", err)
+	}
+	b := &rules.Budget{Amount: amount, Per: per}
+	if burst != "" {
+		if b.Burst, err = parse.Amount(burst); err != nil {
+			return nil, BadRequest("rate", "the burst of rate %v", err)
+		}
+	}
+	return b, nil
 }
 
 func budgetsOf(defined map[string]rules.Budget) map[string]*Budget {

@@ -131,7 +131,7 @@ func (q *deprecatedAcquire) DeprecatedErrors(onEvent func(engine.Event)) func(en
 	return func(event engine.Event) {
 		e, ok := errors.AsType[*engine.Error](event.Failed)
 		switch {
-		case ok && hasCreate && e.Kind == rules.ErrLimitMismatch.Kind:
+		case ok && hasCreate && e.Kind == rules.ErrLimitMismatch.Kind && e.Field != "rate":
 			event.Failed = NewProblem("definition_conflict",
 				"%s was created with another definition (limit %d); leave create out, or declare it",
 				e.Semaphore, e.Limit)

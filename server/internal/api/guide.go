@@ -103,8 +103,8 @@ func WithRateAdvice(err error) error {
 		return err
 	}
 	advised := *e
-	advised.Detail = fmt.Sprintf("there is no semaphore %s; declare it with a rate, as by PUT /v1/semaphores/{name} "+
-		`with {"budgets":{"requests":{"rate":"10/s"}}}; see /docs/rates`, e.Semaphore)
+	advised.Detail = fmt.Sprintf("there is no semaphore %s; declare it, or create it by naming a rate such as 10/s "+
+		"in a request for it alone; see /docs/rates", e.Semaphore)
 	return &advised
 }
 

@@ -47,6 +47,7 @@ const (
 // nested_in, for example, only if that feature is listed.
 var Features = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
+	"rate",
 }
 
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
@@ -134,7 +135,7 @@ type (
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
-		// `unfinished` and `stay` the server supports.
+		// `unfinished`, `stay` and `rate` the server supports.
 		Features []string `json:"features"`
 		DeprecatedWelcome
 	}

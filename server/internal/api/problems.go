@@ -33,7 +33,7 @@ type Problem struct {
 
 	// The semaphore that the error is about.
 	Semaphore string `json:"semaphore,omitempty"`
-	// With `limit_mismatch`, the limit that you sent.
+	// With `limit_mismatch`, the limit that you sent. If `field` is `rate`, the rate differs, and this is absent.
 	Yours int `json:"yours,omitempty"`
 	// With `limit_mismatch`, the limit that the semaphore has.
 	Existing int `json:"existing,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
@@ -71,7 +72,11 @@ func CallerLimitsLifted(pattern string, limits map[string]int) string {
 	text := "the new template " + pattern +
 		" only observes; no longer enforced: any limit that callers pass for its names, as with --limit"
 	for _, name := range slices.Sorted(maps.Keys(limits))[:min(len(limits), examplesMax)] {
-		text += fmt.Sprintf(", the limit of %d on %s", limits[name], name)
+		if limits[name] == semaphore.LimitMax {
+			text += ", the rate of " + name
+		} else {
+			text += fmt.Sprintf(", the limit of %d on %s", limits[name], name)
+		}
 	}
 	return text
 }

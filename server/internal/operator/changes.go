@@ -65,8 +65,12 @@ func (op *Handlers) tryPatch(
 		return d, before, err
 	}
 	checkFresh := func(present *engine.Semaphore) error {
+		seen := before.Definition
+		if !present.Declared && present.Template == "" { // Callers that keep replacing the rate must not block a PATCH.
+			seen.Limits = present.Definition.Limits
+		}
 		// A name that moves to another template can keep its revision.
-		if present.Rev != before.Rev || present.Definition != before.Definition {
+		if present.Rev != before.Rev || present.Definition != seen {
 			return errStale
 		}
 		return nil

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/permitd/permitd/engine"
+	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -55,5 +58,25 @@ func TestOnlyTheRetriesOfOneNameTakeTurns(t *testing.T) {
 
 			<-done
 		})
+	}
+}
+
+// Callers that alternate between two rates may replace the rate during every attempt of a PATCH.
+func TestAPatchIsNotStaleBecauseCallersReplacedTheRate(t *testing.T) {
+	t.Parallel()
+	for template, want := range map[string]error{"": nil, "d*": errStale} {
+		withRate := func(amount int64) engine.Semaphore {
+			limits := &rules.Limits{Budgets: map[string]rules.Budget{"requests": {Amount: amount, Per: time.Hour}}}
+			d := engine.Definition{Limits: limits}.WithDefaults()
+			return engine.Semaphore{Rev: 1, Template: template, Definition: d}
+		}
+		read := func() (engine.Semaphore, error) { return withRate(10), nil }
+		update := func(next nextDefinition) error {
+			_, err := next(new(withRate(20)))
+			return err
+		}
+		if _, _, err := new(Handlers).tryPatch([]byte(`{"limit":5}`), read, update); !errors.Is(err, want) {
+			t.Errorf("with the template %q: got %v, want %v", template, err, want)
+		}
 	}
 }

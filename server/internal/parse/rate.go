@@ -27,8 +27,21 @@ func quantity(text string) *big.Rat {
 	return big.NewRat(n, 1)
 }
 
+// plainAmount returns the value of a text that has only digits, and otherwise 0. Every request may have a rate, and
+// this spares the usual ones the cost of quantity.
+func plainAmount(text string) int64 {
+	n, err := strconv.ParseUint(text, 10, 63)
+	if err != nil {
+		return 0
+	}
+	return int64(n)
+}
+
 // Amount reads a positive integer that may end in k, M, G or T, which are powers of 1000. The error is an *Error.
 func Amount(text string) (int64, error) {
+	if n := plainAmount(text); n > 0 {
+		return n, nil
+	}
 	n := quantity(text)
 	if n.Sign() < 1 || !n.IsInt() || !n.Num().IsInt64() {
 		return 0, &Error{text, "an integer of at least 1, such as 500 or 2M"}
@@ -52,6 +65,9 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 	if per == 0 {
 		// An invalid period gives 0, which is refused below.
 		per, _ = Duration(period)
+	}
+	if amount = plainAmount(count); amount > 0 && per > 0 {
+		return amount, per, nil
 	}
 	n := quantity(count)
 	whole := new(big.Int).Quo(n.Num(), n.Denom())

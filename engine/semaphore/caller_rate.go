@@ -1,0 +1,131 @@
+package semaphore
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// A request may name a rate, as it may name a limit. But a different rate replaces the old one, because a program's old
+// and new callers run side by side during a deployment. The balance stays, so a change hands out no tokens.
+//
+// Say sms has 10/h, and 3 tokens left. Its creator names 100/h: sms still has 3 tokens, and refills faster from now on.
+// The creator names 10/h,burst=2: sms has 2 tokens. Another user who names any other rate gets ErrLimitMismatch.
+
+// rateBudget is the name of the budget that Acquire.Rate defines.
+const rateBudget = "requests"
+
+// replacementPause is the shortest time between two replacements of a rate while more than itemsPerSlice requests wait.
+// A replacement may walk the queue, so one caller could otherwise stall the leader by alternating between two rates.
+const replacementPause = time.Second
+
+// validateRate is the part of Validate that concerns Rate.
+func (a *Acquire) validateRate() error {
+	switch {
+	case a.Rate == nil:
+		return nil
+	case len(a.Wants) > 1:
+		return invalid("rate", "is for one semaphore; to use several together, declare their rates")
+	case !budget.IsPlainRate(*a.Rate):
+		return invalid("rate", "must be an amount of 1 to 2^53 per 1ms to 366d, with a burst of at most 2^53")
+	}
+	return nil
+}
+
+// withRate returns d with its defaults, and with the rate of a if a names one.
+func (a *Acquire) withRate(d Definition) Definition {
+	if a.Rate != nil {
+		d.Limits = &Limits{Budgets: map[string]Budget{rateBudget: *a.Rate}}
+	}
+	return d.WithDefaults()
+}
+
+// definedByCallers reports whether sem has its definition from requests, and not from an operator or a template.
+func (sem *semaphore) definedByCallers() bool { return !sem.declared && sem.template == "" }
+
+// hasOnlyCallersRate reports whether requests have given sem a rate, and no limit. LimitMax counts as no limit.
+func (sem *semaphore) hasOnlyCallersRate() bool {
+	return sem.definedByCallers() && sem.def.Limit == LimitMax && sem.def.HasBudgets()
+}
+
+// differsInRate reports whether a asks to add a rate to sem or to replace it. A waiter that comes back does not ask for
+// a replacement, since its rate may be older than the current one.
+func (sem *semaphore) differsInRate(a *Acquire) bool {
+	if a.Rate == nil {
+		return false
+	}
+	current, hasRate := sem.def.LimitsOrNone().Budgets[rateBudget]
+	same := a.Rate.Amount == current.Amount && a.Rate.Per == current.Per && a.Rate.Capacity() == current.Capacity()
+	return !hasRate || (!same && a.Arrival == 0)
+}
+
+// revised returns sem, which callers have defined, if a leaves its definition alone. Otherwise it returns a preview
+// with the rate or the first limit of a. The request is checked against that preview before create applies it.
+func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
+	setsLimit := a.Limit != 0 && a.Limit != LimitMax && sem.hasOnlyCallersRate()
+	setsRate := sem.differsInRate(a)
+	if setsRate && a.Holder.Principal != sem.creator {
+		return nil, sem.rateMismatch()
+	}
+	setsRate = setsRate && s.now >= sem.queue.rateKeptUntil
+	if !setsLimit && !setsRate {
+		return sem, nil
+	}
+	d := sem.def
+	if setsLimit {
+		d.Limit = a.Limit
+	}
+	if setsRate {
+		d = a.withRate(d)
+	}
+	if !sem.def.HasBudgets() {
+		if err := s.admitRate(a, s.created.UsedBy(sem.creator)-1); err != nil {
+			return nil, err
+		}
+	}
+	return s.preview(sem.name, d)
+}
+
+// rateMismatch returns the error for a user who names another rate than that of sem, and is not its creator.
+func (sem *semaphore) rateMismatch() *Error {
+	current := "no rate"
+	if b, ok := sem.def.LimitsOrNone().Budgets[rateBudget]; ok {
+		current = fmt.Sprintf("the rate %d/%v,burst=%d", b.Amount, b.Per, b.Capacity())
+	}
+	return &Error{
+		Kind:      ErrLimitMismatch.Kind,
+		Field:     "rate",
+		Semaphore: sem.name,
+		Detail: fmt.Sprintf("%s has %s, and only the user who created it may name another; leave the rate out, "+
+			"or see /docs/rates#naming-the-rate-in-a-request", sem.name, current),
+	}
+}
+
+// admitRate returns an error if a would give a name its first rate, and the user has half of the room already.
+// otherNames counts the user's other semaphores. Such names often come from outside, as addresses do, and cannot be
+// dropped until they have refilled. So a flood of them must leave room for locks.
+func (s *State) admitRate(a *Acquire, otherNames int) *Error {
+	hasHalfOfMemory := s.memory.Limit > 0 && 2*s.memory.UsedBy(a.Holder.Principal) >= s.memory.Limit
+	if a.Rate == nil || (2*otherNames < s.created.Limit && !hasHalfOfMemory) {
+		return nil
+	}
+	return &Error{
+		Kind: ErrTooMany.Kind,
+		Detail: "your user has half of the room for semaphores, so no further name can get a rate; " +
+			"many names need a template, see /docs/semaphores#templates",
+	}
+}
+
+// applyRevision gives sem the definition d, which revised has made. Replacing a rate keeps the revision. Otherwise
+// callers that alternate between two rates would make every conditional change of an operator fail.
+func (s *State) applyRevision(sem *semaphore, d Definition) {
+	if d.Limit != sem.def.Limit || !sem.def.HasBudgets() {
+		sem.rev++
+	}
+	if sem.queue.len() > itemsPerSlice {
+		sem.queue.rateKeptUntil = s.now + replacementPause
+	}
+	sem.usedAt = s.now
+	s.redefine(sem, d)
+}
