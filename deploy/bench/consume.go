@@ -65,6 +65,26 @@ func (b *bench) consumeBesidePairs() {
 	b.atLeast(1.7, consumes/pairs, "x pairs")
 }
 
+// consumeWithNamedRate compares calls that repeat the current rate with calls for a declared rate, on one server.
+func (b *bench) consumeWithNamedRate() {
+	c := b.client(b.startServer(b.startNodes(fsync...)...).url)
+	rate := strconv.Itoa(ampleRate) + "/1m"
+	limits := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: rate}}}
+	for caller := range callers {
+		_, err := c.Put(context.Background(), "d"+strconv.Itoa(caller), client.Definition{Limits: limits}, 0)
+		b.check(err)
+	}
+	consumer := func(prefix string, r client.Request) func(string) {
+		return func(name string) {
+			_, err := c.Consume(context.Background(), prefix+name, r)
+			b.check(err)
+		}
+	}
+	named, declared := b.ratesByTurns(
+		consumer("n", client.Request{Rate: rate}), consumer("d", client.Request{}), strconv.Itoa)
+	b.atLeast(0.95, named/declared, "x declared")
+}
+
 func (b *bench) consumeBusyNames() {
 	ours := b.consumer(b.startServer(b.startNodes(fsync...)...))
 	old := b.consumer(b.startBaseline(b.startNodes(fsync...)...))

@@ -44,6 +44,7 @@ var rows = slices.Concat([]row{
 	{"weights", "100 callers, fsync, with the compiled weights policy", (*bench).withWeights},
 	{"budgets", "100 callers, fsync, with two budgets and shares", (*bench).withBudgets},
 	{"consume", "100 callers, fsync: consume beside pairs with the same budget", (*bench).consumeBesidePairs},
+	{"named", "100 callers, fsync: consume that names its rate, beside a declared rate", (*bench).consumeWithNamedRate},
 	{"busy", "100 callers, fsync: consume, each of a name of its own", (*bench).consumeBusyNames},
 	{"skewed", "the same, of 10,000 names of which 10 get half of the calls", (*bench).consumeManyNames},
 	{

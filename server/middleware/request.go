@@ -177,8 +177,8 @@ func (l *Limiter) checkNameBy() error {
 	known := slices.Concat([]string{"model", "deployment", networkAttribute}, builtinAttributes)
 	switch {
 	case name == "":
-	case l.cfg.Request.Limit != 0:
-		return fmt.Errorf("naming semaphores by %s cannot be combined with a limit, "+
+	case l.cfg.Request.Limit != 0 || l.cfg.Request.Rate != "":
+		return fmt.Errorf("naming semaphores by %s cannot be combined with a limit or a rate, "+
 			"because each new value would get its own: declare them, or the template %s/*",
 			name, l.cfg.Semaphore)
 	case len(l.cfg.Semaphore) > prefixMax:

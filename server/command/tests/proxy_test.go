@@ -549,6 +549,7 @@ func TestOverloadHoldWarnsAtTheStartOfWhatMaySurprise(t *testing.T) {
 		"a second semaphore":    {args: "plain rated", url: url, warning: "rated has a budget"},
 		"a template":            {args: "api --name-by path", url: url, warning: "api/default has a budget"},
 		"only a rate":           {args: "pure", url: url, warning: "pure has only a rate"},
+		"only --rate":           {args: "new --rate 1/s", url: url, warning: "new has only a rate"},
 		"a rate and a limit":    {args: "pure plain", url: url, warning: "pure has a budget"},
 		"a floor":               {args: "plain --overload-floor 2", url: url},
 		"a floor for tenants":   {args: "api plain --name-by path --overload-floor 2", url: url, warning: "share_max"},
@@ -711,6 +712,8 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		"api/a lock":                   "lock has no budget",
 		"job --name-by path":           "job/default has no budget",
 		"api":                          "api is not defined",
+		"api --rate 1/s":               "",
+		"lock --rate 1/s":              "lock has no budget",
 	} {
 		log := &testio.Buffer{}
 		cmd := newProcess(t,

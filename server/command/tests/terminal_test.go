@@ -73,7 +73,7 @@ func TestAMistakeIsAnsweredWithTheNextStep(t *testing.T) {
 	for command, want := range map[string]string{
 		"run backup -c true": "no semaphore backup\n" +
 			"permitd: permitd ls lists the semaphores; a new name needs --limit, its number of permits\n",
-		"consume sms":                "a new name needs a rate, see /docs/rates\n",
+		"consume sms":                "a new name needs --rate, such as --rate 10/s\n",
 		"run backup --limit 1 ls -l": "put -- before the command",
 		"run backup rsync --delete":  "put -- before the command",
 		"run a b --wiat 1s -- true":  "unknown flag: --wiat; did you mean --wait?\n",

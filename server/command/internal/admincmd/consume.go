@@ -21,7 +21,7 @@ func NewConsume() *cobra.Command {
 		Short: "Count one call against a rate limit; there is no lease to release",
 		Long: "Charges budgets without taking a lease. A call costs 1 of each budget, unless you pass --cost. " +
 			"It exits with 75 if a budget has too little left; --json prints what remains.",
-		Example: `  permitd consume mails && send-mail
+		Example: `  permitd consume mails --rate 10/h && send-mail
   permitd consume llm --cost tokens=12000 --wait 1m`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -133,10 +133,10 @@ func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Clien
 		p.Detail += "\ndid you mean " + meant + "?"
 	}
 	needs := "--limit, its number of permits"
-	if cmd.Name() == "consume" { // A limit alone would let every call pass.
-		needs = "a rate, see /docs/rates"
-	} else if len(request.Also) > 0 { // --limit would apply to the other names too.
+	if len(request.Also) > 0 { // --limit would apply to the other names too, and --rate is refused.
 		needs = "to be declared, see /docs/semaphores#declaring-a-semaphore"
+	} else if cmd.Name() == "consume" { // A limit alone would let every call pass.
+		needs = "--rate, such as --rate 10/s"
 	}
 	p.Detail += "\npermitd ls lists the semaphores; a new name needs " + needs
 }

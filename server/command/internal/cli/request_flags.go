@@ -17,6 +17,8 @@ import (
 func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
 	flags.IntVar(&r.Limit, "limit", 0,
 		"create the semaphore with this limit if it does not exist")
+	flags.StringVar(&r.Rate, "rate", "",
+		"allow requests at this `rate`, such as 10/s or 500/1m, unless an operator has defined the semaphore")
 	flags.DurationVar(&r.Wait, "wait", wait,
 		"how long to wait in the queue; 0 gives up immediately if no permit is free")
 	flags.DurationVar(&r.TTL, "ttl", 0,

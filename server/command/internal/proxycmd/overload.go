@@ -1,11 +1,13 @@
 package proxycmd
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/purerate"
@@ -24,8 +26,13 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
 	defer cancel()
 	names := o.semaphores()
-	// If the first semaphore cannot be read, as when it does not exist yet, it is assumed to have the limit of --limit.
-	definitions := map[string]client.Definition{names[0]: {Limit: o.cfg.Request.Limit}}
+	// If the first semaphore cannot be read, as when it does not exist yet, it is assumed to have --limit and --rate.
+	assumed := client.Definition{Limit: o.cfg.Request.Limit}
+	if rate := o.cfg.Request.Rate; rate != "" {
+		assumed.Limit = cmp.Or(assumed.Limit, semaphore.LimitMax)
+		assumed.Limits = &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: rate}}}
+	}
+	definitions := map[string]client.Definition{names[0]: assumed}
 	onlyRates := true
 	for _, name := range names {
 		if s, err := o.cfg.Client.Semaphore(ctx, name); err == nil {

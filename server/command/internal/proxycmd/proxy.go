@@ -22,6 +22,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/proxy"
 )
@@ -194,6 +195,10 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 		return errors.New(
 			"--name-by cannot be combined with --limit, because each new value would get its own limit: " +
 				"declare the semaphores, or a template")
+	case cfg.NameBy != "" && cfg.Request.Rate != "":
+		return errors.New(
+			"--name-by cannot be combined with --rate, because each new value would get its own rate: " +
+				"declare the semaphores, or a template")
 	}
 	if cfg.TrustedProxies, err = clientaddr.ParseProxies(o.trustedProxies); err != nil {
 		return fmt.Errorf("--trusted-proxies: %w", err)
@@ -219,6 +224,12 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	sample := semaphore.Acquire{
 		ID: "sample", Wants: []semaphore.Want{{Semaphore: cfg.Semaphore, Permits: max(1, r.Permits)}},
 		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
+	}
+	if r.Rate != "" && len(r.Also) > 0 {
+		return errors.New("--rate is for one semaphore; to use several together, declare their rates")
+	}
+	if sample.Rate, err = api.ReadRate(r.Rate); err != nil {
+		return err
 	}
 	r.Wait = cmp.Or(r.Wait, client.NoWait) // --wait 0 means not to wait, which the client calls NoWait.
 	return sample.Validate()

@@ -87,7 +87,7 @@ The exit code is that of the command, or
    70  a server error
    75  no permit in time (or what -E says)
    77  the token is missing or lacks permission, or a policy denied the request
-   78  the semaphore has a different limit
+   78  the semaphore has a different limit, or another user's rate
    79  the lease was lost while the command ran
   126  the command cannot be run
   127  the command was not found`,

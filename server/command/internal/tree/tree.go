@@ -26,10 +26,10 @@ func New(version string) *cobra.Command {
 	root.Short = "Limit how many programs, on any number of machines, do something at the same time"
 	root.Long = root.Short + ".\n\nWithout a command it serves, as permitd serve does; " +
 		"permitd serve --help lists the server's flags."
-	root.Example = "  permitd serve\n  permitd run exports --limit 5 -- ./export.sh\n  permitd create api --rate 10/s"
+	root.Example = "  permitd serve\n  permitd run exports --limit 5 -- ./export.sh\n  permitd consume sms --rate 10/h"
 	// Windows has no permitd run.
 	if runtime.GOOS == "windows" {
-		root.Example = "  permitd serve\n  permitd acquire exports --limit 5\n  permitd create api --rate 10/s"
+		root.Example = "  permitd serve\n  permitd acquire exports --limit 5\n  permitd consume sms --rate 10/h"
 	}
 	root.Flags().VisitAll(func(f *pflag.Flag) { f.Hidden = true })
 	root.SilenceUsage = true
