@@ -29,8 +29,13 @@ export interface Request {
   also?: Record<string, number>
   /** What the work is expected to use, by budget. Default: 1 of each. */
   cost?: Record<string, number>
-  /** Creates missing semaphores with this limit. Without it, a missing one is an error. */
+  /** Creates missing semaphores with this limit. Without it or rate, a missing one is an error. */
   limit?: number
+  /**
+   * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
+   * replaces it and keeps the balance. A declaration or a template wins. Servers before 0.20 refuse it.
+   */
+  rate?: string
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
   wait?: Duration
   /**

@@ -81,7 +81,7 @@ func runArguments(connect, acquire order) []string {
 	}
 	for flag, value := range map[string]string{
 		"--url": connect.URL, "--token": connect.Token, "--ca": connect.CA, "--wait": r.Wait,
-		"--stay": r.Stay, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit),
+		"--stay": r.Stay, "--ttl": r.TTL, "--limit": strconv.Itoa(r.Limit), "--rate": r.Rate,
 		"--supersede": r.Supersede, "--timeout": r.Timeout, "--key": r.Key, "--headers": headerLines(connect.Headers),
 	} {
 		if value != "" && value != "0" {

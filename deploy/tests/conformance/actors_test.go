@@ -73,6 +73,7 @@ type order struct {
 type request struct {
 	Permits    string            `json:"permits,omitempty"`
 	Limit      int               `json:"limit,omitempty"`
+	Rate       string            `json:"rate,omitempty"`
 	Wait       string            `json:"wait,omitempty"`
 	Stay       string            `json:"stay,omitempty"`
 	TTL        string            `json:"ttl,omitempty"`

@@ -146,6 +146,38 @@ func omitCosts(t *testing.T, a *actor) {
 	k.release()
 }
 
+// Without its rate a request would pass unlimited, so the client must let an old server refuse it.
+func nameRate(t *testing.T, a *actor) {
+	hourly := request{Limit: 5, Rate: "1/h", Wait: "0ms"}
+	a.connect("anna", start(t, "--data", ":memory:").url, "")
+	a.request("anna", "sms", hourly).expect("granted")
+	a.request("anna", "sms", hourly).failsAs("no_permit")
+
+	a.connect("old", fakeServer(t, func(m message) message {
+		if m["type"] == "acquire" && m["rate"] != hourly.Rate {
+			t.Errorf("the client sent %v, want the rate %s", m, hourly.Rate)
+		}
+		return message{
+			"type": "error", "status": 400, "kind": "bad_request", "field": "rate", "detail": `unknown field "rate"`,
+		}
+	}), "")
+	a.request("old", "sms", hourly).failsAs("bad_request")
+}
+
+func consumeAtRate(t *testing.T, a *actor) {
+	a.connect("anna", start(t, "--data", ":memory:").url, "")
+	consumeAt := func(rate string) *ask {
+		return a.ask(order{Do: "consume", Client: "anna", Semaphore: "sms", Request: request{Rate: rate}})
+	}
+	for i, rate := range []string{"3/day", "1/h,burst=50", ""} {
+		if e := consumeAt(rate).expect("consumed"); e.Budgets["requests"].Remaining != int64(2-i) {
+			t.Errorf("with the rate %q: got %+v, want %d remaining", rate, e, 2-i)
+		}
+	}
+	consumeAt("3/day").failsAs("no_permit")
+	consumeAt("often").failsAs("bad_request")
+}
+
 // The limit is 2 and nothing is released, so the third round is over the limit.
 func readOverLimit(t *testing.T, a *actor) {
 	const file = `semaphores: {api: {limit: 2, observe_only: true}}`

@@ -115,6 +115,8 @@ var commonScenarios = []scenario{
 	{"settle across a cut, and when closed", library, settle},
 	{"ask for a backoff", library, backOff},
 	{"consume, warn once, and settle a lease that was lost", library, consume},
+	{"name a rate, even to a server that does not announce it", 0, nameRate},
+	{"consume at a rate that they name", library, consumeAtRate},
 	{"send no cost to a server without budgets", 0, omitCosts},
 
 	{"leave nothing taken when calls time out at a frozen server", library | timed, timeOutAtFrozenServer},

@@ -11,6 +11,7 @@ acquire, consume and holding take these options. A duration is a number of secon
 
     permits                How many permits to take, or "all_free". Default: 1.
     limit                  The limit with which to create a missing semaphore.
+    rate                   The rate of a semaphore that no operator has defined, such as "5/m" or "10/h,burst=2".
     wait                   The longest time in the queue. Default: 24h, but 0 for consume.
     timeout                The longest time for the whole call, including the time to connect.
     ttl                    How long the lease outlives a crashed holder. Default: the semaphore's, usually 30s.

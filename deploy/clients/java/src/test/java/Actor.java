@@ -61,6 +61,7 @@ final class Actor {
     record Options(
             String permits,
             int limit,
+            String rate,
             String ttl,
             Map<String, String> attributes,
             Map<String, Long> cost,
@@ -319,6 +320,7 @@ final class Actor {
         }
         Request r = o.permits == null ? Request.permits(1) : Request.allFree();
         r = o.limit == 0 ? r : r.limit(o.limit);
+        r = o.rate == null ? r : r.rate(o.rate);
         r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
         r = o.stay == null ? r : r.stay(duration(o.stay));
         r = o.timeout == null ? r : r.timeout(duration(o.timeout));

@@ -86,12 +86,20 @@ public final class Request {
     }
 
     /**
-     * Creates a missing semaphore with this limit. Without it, a missing one is the error unknown_semaphore.
+     * Creates a missing semaphore with this limit. Without it or a rate, a missing one is the error unknown_semaphore.
      *
      * @throws IllegalArgumentException if limit is less than 1
      */
     public Request limit(int limit) {
         return with("limit", positive("limit", limit));
+    }
+
+    /**
+     * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
+     * replaces it and keeps the balance. A declaration or a template wins. Servers before 0.20 refuse it.
+     */
+    public Request rate(String rate) {
+        return with("rate", rate);
     }
 
     /**
