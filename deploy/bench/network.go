@@ -155,7 +155,10 @@ func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []
 				return
 			}
 			far, err := net.Dial("tcp", addr)
-			b.check(err)
+			if err != nil { // The members of etcd dial each other before all of them listen.
+				_ = near.Close()
+				continue
+			}
 			var first []byte
 			var once sync.Once
 			relay := func(to, from net.Conn) {
