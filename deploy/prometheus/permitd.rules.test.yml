@@ -192,6 +192,51 @@ tests:
           - {labels: '{alertname="PermitdProxyLocalFallback",instance="cut-off"}', value: 1}
           - {labels: '{alertname="PermitdProxyMissingUsage",instance="cut-off"}', value: 1}
 
+  - name: a proxy that keeps entering and leaving its fallback fires until that stops, but one short fallback does not
+    interval: 10s
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1x99}
+      - {series: 'permitd_proxy_local_fallback{instance="seen"}', values: 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0x80}
+      - {series: 'permitd_proxy_requests_total{instance="seen",outcome="local"}', values: 0+9x21 189x80}
+      - {series: 'permitd_proxy_local_fallback{instance="unseen"}', values: 0x99}
+      - {series: 'permitd_proxy_requests_total{instance="unseen",outcome="local"}', values: 0x5 1x5 2x5 3x5 4x80}
+      - {series: 'permitd_proxy_local_fallback{instance="once"}', values: 0x11 1 0x90}
+      - {series: 'permitd_proxy_requests_total{instance="once",outcome="local"}', values: 7x11 20 40x90}
+      - {series: 'permitd_proxy_requests_total{instance="once",outcome="served"}', values: 0+9x99}
+      - {series: 'permitd_proxy_requests_total{instance="dry",outcome="local"}', values: 0+9x99}
+      - {series: 'permitd_proxy_dry_run{instance="dry"}', values: 1x99}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (last_over_time(ALERTS{alertstate="firing"}[15m]))'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="PermitdProxyLocalFallback",instance="seen"}', value: 1}
+          - {labels: '{alertname="PermitdProxyLocalFallback",instance="unseen"}', value: 1}
+      - {expr: ALERTS, eval_time: 8m}
+
+  # A commit takes one round trip, or up to two if it waits for the write before it.
+  - name: commits fire for a leader 900 ms from its nodes, but not at 150 ms, when idle or after a short stall
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="900ms",le="0.5"}', values: 0x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="900ms",le="1"}', values: 0+10x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="900ms",le="2.5"}', values: 0+60x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="900ms",le="+Inf"}', values: 0+60x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="150ms",le="0.1"}', values: 0x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="150ms",le="0.25"}', values: 0+10x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="150ms",le="0.5"}', values: 0+600x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="150ms",le="+Inf"}', values: 0+600x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="idle",le="0.5"}', values: 0x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="idle",le="1"}', values: 3x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="idle",le="+Inf"}', values: 3x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="stall",le="0.5"}', values: 0x30}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="stall",le="1"}', values: 0x9 50x20}
+      - {series: 'permitd_batch_commit_seconds_bucket{cluster="stall",le="+Inf"}', values: 0x9 50x20}
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (last_over_time(ALERTS{alertstate="firing"}[30m]))'
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="PermitdSlowCommits",cluster="900ms"}', value: 1}]
+
   - name: a dead cluster is missed, whichever label tells it from a live one, but a replaced pod is not
     interval: 1m
     input_series:
@@ -418,6 +463,21 @@ tests:
           - {labels: '{alertname="PermitdLeasesLost",semaphore="early"}', value: 1}
           - {labels: '{alertname="PermitdPolicyFails",policy="new"}', value: 1}
       - {expr: *early, eval_time: 26m}
+  - name: the early loss and failure of a young server fire once, and not again five minutes after a missed scrape
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1 1 stale 1x10}
+      - {series: 'process_start_time_seconds{instance="a"}', values: 0 0 stale 0x10}
+      - {series: 'permitd_leases_lost_total{instance="a",reason="expired",semaphore="early"}', values: 1 1 stale 1x10}
+      - {series: 'permitd_policy_failures_total{instance="a",policy="early",kind="trap"}', values: 1 1 stale 1x10}
+    promql_expr_test:
+      - expr: *early
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="PermitdLeasesLost",semaphore="early"}', value: 1}
+          - {labels: '{alertname="PermitdPolicyFails",policy="early"}', value: 1}
+      - {expr: *early, eval_time: 7m}
+
   - name: a suggested command quotes the name
     interval: 1m
     input_series:
