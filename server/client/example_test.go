@@ -297,7 +297,8 @@ func ExampleClient_PutTemplate() {
 	// hosts/b.example uses 1 of 2
 }
 
-// A program fails open: it works without a permit if permitd cannot be reached within its Timeout.
+// A program fails open: it works without a permit if permitd cannot be reached within its Timeout. A spike of its own
+// calls can look like an outage too, so a local limit caps the work that has no permit.
 func ExampleIsUnavailable() {
 	down := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusBadGateway) // A load balancer answers so when no replica is up.
@@ -309,15 +310,38 @@ func ExampleIsUnavailable() {
 	}
 	defer c.Close()
 
-	lease, err := c.Acquire(context.Background(), "exports", client.Request{Limit: 5, Timeout: 100 * time.Millisecond})
-	switch {
-	case client.IsUnavailable(err):
-		fmt.Println("exporting without a permit")
-	case err != nil:
-		log.Fatal(err)
-	default:
-		defer func() { _ = lease.Release() }()
-		fmt.Println("exporting")
+	const localLimit = 1
+	withoutPermit := make(chan struct{}, localLimit)
+	export := func(work func()) error {
+		request := client.Request{Limit: 5, Timeout: 100 * time.Millisecond}
+		lease, err := c.Acquire(context.Background(), "exports", request)
+		switch {
+		case client.IsUnavailable(err):
+			select {
+			case withoutPermit <- struct{}{}:
+				defer func() { <-withoutPermit }()
+			default:
+				return err
+			}
+		case err != nil:
+			return err
+		default:
+			defer func() { _ = lease.Release() }()
+		}
+		work()
+		return nil
 	}
-	// Output: exporting without a permit
+
+	err = export(func() {
+		fmt.Println("the first export runs")
+		if err := export(func() { fmt.Println("a second export runs too") }); err != nil {
+			fmt.Println("a second export is refused meanwhile")
+		}
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output:
+	// the first export runs
+	// a second export is refused meanwhile
 }
