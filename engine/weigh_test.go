@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -108,4 +109,38 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 			t.Errorf("got the weight %d, want 2", got)
 		}
 	})
+}
+
+// The reign ends while a policy runs, which then fails for lack of a leader. The loop is busy meanwhile, and afterwards
+// picks at random between its inbox and its end. So the test repeats that.
+func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) {
+	for range 16 {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			resumePolicy, resumeLoop := make(chan struct{}), make(chan struct{})
+			var calls atomic.Int32
+			wire, nodes := newWiredNode()
+			e := open(t, Config{Nodes: nodes, Weigh: func(a Acquire, _ []Semaphore) (Acquire, error) {
+				if calls.Add(1) > 1 {
+					return a, nil
+				}
+				<-resumePolicy
+				return a, &Error{Kind: "policy_unavailable"}
+			}})
+			_, _, err := e.Put(t.Context(), "db", Definition{Limit: 1, Policy: Binding{Name: "p"}}, Condition{}, "")
+			testenv.NoError(t, err)
+			request := requestLease(e, onePermit("db", time.Minute), autoRenewed)
+			synctest.Wait()
+			old := leaderOf(e)
+			old.push(inboxItem{step: func(time.Duration) { <-resumeLoop }})
+
+			wire.Set(quorumtest.Silence)
+			<-old.reign.Done()
+			wire.Set(nil)
+			close(resumePolicy)
+			synctest.Wait()
+			close(resumeLoop)
+
+			request.awaitGrant(t)
+		})
+	}
 }

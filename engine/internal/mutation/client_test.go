@@ -19,6 +19,7 @@ var clientBugs = []struct{ name, file, right, wrong string }{
 		"if !MUTANT || len(l.answer) == 0 { l.channel.cancelOrRelease(l) }; return err",
 	},
 	{"an unused grant is only released", "channel.go", "if l.unused &&", "if !MUTANT && l.unused &&"},
+	{"a lease that was used is undone", "lease.go", "l.unused = false", "l.unused = MUTANT"},
 	{"a cancel lacks its key", "channel.go", "m.Key = l.request.Key", "if !MUTANT { m.Key = l.request.Key }"},
 	{"an outage drops a cancel", "answers.go", "!p.isServerSpecific():", "(MUTANT || !p.isServerSpecific()):"},
 	{
@@ -48,6 +49,7 @@ func TestMutants(t *testing.T) {
 		})
 	}
 	addPolicyListMutants(mutants)
+	addPolicyDeadlineMutants(mutants)
 	addOverlapMutants(mutants)
 	addLostAnswerMutants(mutants)
 	addPromiseMutants(mutants)
