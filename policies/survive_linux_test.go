@@ -9,6 +9,7 @@ import (
 	"runtime/metrics"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,30 +35,49 @@ func threadTime(thread int) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// stopsInTime asks for something endless while the garbage collector runs all the time. Code that lacks a check of the
+// stopsInTime makes one endless call while the garbage collector runs all the time. Code that lacks a check of the
 // deadline is late every time. A virtual machine that stalls on a page fault, which counts as processor time, is late
 // only now and then. Time is what is tested here, so it has several attempts.
-func stopsInTime(t *testing.T, name string, endless func() Answer) {
+func stopsInTime(t *testing.T, name string, r *runner, endless *request) {
 	t.Helper()
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	thread := unix.Gettid()
 	const attempts = 5
 	for range attempts {
-		paused := collect(thread)
-		began := threadTime(thread)
-		a := endless()
-		took, pause := threadTime(thread)-began, paused()
-		t.Logf("%s: stopped after %v of processor time, %v by the clock; held up the collector for %v",
-			name, took, time.Duration(a.EvaluateNS), pause)
+		i := mustTakeInstance(t, r, "")
+		paused, overran := collect(thread), watchOverrun(thread, i)
+		a, _ := i.answer(endless, defaultCallTimeout)
+		overrun, pause := overran(), paused()
+		r.returnInstance(i, false /* reusable */)
+		t.Logf("%s: stopped %v of processor time late, after %v by the clock; held up the collector for %v",
+			name, overrun, time.Duration(a.EvaluateNS), pause)
 		if faultKind(a) != FaultTimeout {
 			t.Fatalf("%s: got %v, want the fault %s", name, a, FaultTimeout)
 		}
-		if took <= 2*defaultCallTimeout && pause <= 100*time.Millisecond {
+		if overrun <= defaultCallTimeout && pause <= 100*time.Millisecond {
 			return
 		}
 	}
 	t.Errorf("%s: late in all %d attempts", name, attempts)
+}
+
+// watchOverrun waits for the deadline to close i. The returned function tells for how long the thread has worked since.
+// A busy machine delays the deadline's timer and this watcher, but neither delay adds to the result.
+func watchOverrun(thread int, i *instance) (stop func() time.Duration) {
+	var stopped atomic.Bool
+	closedAt := make(chan time.Duration)
+	go func() {
+		for !i.module.IsClosed() && !stopped.Load() {
+			time.Sleep(time.Millisecond)
+		}
+		closedAt <- threadTime(thread)
+	}()
+	return func() time.Duration {
+		returnedAt := threadTime(thread)
+		stopped.Store(true)
+		return max(0, returnedAt-<-closedAt)
+	}
 }
 
 // collect runs the collector until the returned function is called, which tells for how long the thread held it up at
@@ -163,11 +183,9 @@ func TestCodeWithoutLoopsStopsAtItsDeadlineAndDoesNotHoldUpTheCollector(t *testi
 		for i := range 15 {
 			attributes[strings.Repeat("k", i+1)] = strings.Repeat("v", attributeValueMax)
 		}
-		stopsInTime(t, name, func() Answer {
-			req := &request{requested: triggerLoop, limit: 1, attributes: attributes}
-			a, _ := h.askPolicy(&engine.Binding{Name: name}, req, false)
-			return a
-		})
+		r := h.acquireLoadedRunner(name, "")
+		t.Cleanup(r.release)
+		stopsInTime(t, name, r, &request{requested: triggerLoop, limit: 1, attributes: attributes})
 	}
 }
 
