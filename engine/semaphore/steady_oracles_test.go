@@ -12,10 +12,10 @@ import (
 //	wake-up     Recomputing the queues changes something (audit_test.go).
 //	order       A job is granted before an older job for the same semaphores and tenant, whose caller never left.
 //	standstill  Jobs wait, but nobody holds a permit and all budgets are full, for longer than patience.
-//	idleness    A semaphore has no holder, and could pay a job that needs nothing else, for longer than patience.
+//	idleness    A job fits into free permits that no other job needs, and nobody is granted, for longer than patience.
 //	starvation  A job is the oldest of all for longer than steadyLoad.starvesAfter.
 //
-// Only what the manual documents is excused, by idlenessExcuse and starvationExcuse.
+// Only what the manual documents is excused, by starvationExcuse and in steady_idleness_test.go.
 
 const (
 	// patience exceeds PlaceKept and the callers' sleeps several times.
@@ -56,8 +56,7 @@ func (w *steadyLoad) watch(d time.Duration) {
 func (w *steadyLoad) findSymptoms(semaphores []*semaphore) map[symptom]time.Duration {
 	found := map[symptom]time.Duration{}
 	for _, sem := range semaphores {
-		couldStart := func(j *steadyJob) bool { return w.couldStartAt(sem, j) }
-		if isVacant(sem) && slices.ContainsFunc(w.waiting, couldStart) && w.idlenessExcuse(sem) == "" {
+		if w.idlesWithoutExcuse(sem) {
 			found[symptom{"idleness", sem.name}] = patience
 		}
 	}
@@ -72,22 +71,6 @@ func (w *steadyLoad) findSymptoms(semaphores []*semaphore) map[symptom]time.Dura
 }
 
 func isVacant(sem *semaphore) bool { return sem.inUse+sem.cooling == 0 && !sem.def.Paused }
-
-// couldStartAt reports whether j needs only sem, and is first in its queue, and whether the budgets of sem go to waste.
-// A rate does while it is full. A quota does if it could pay j, since its rest expires.
-func (w *steadyLoad) couldStartAt(sem *semaphore, j *steadyJob) bool {
-	if len(j.request.Wants) > 1 || !j.needs(sem.name) {
-		return false
-	}
-	for b := range sem.budgets.Buckets {
-		status := b.Status(w.now)
-		isRefilling := status.Budget.Window == "" && status.Balance < b.Capacity()
-		if isRefilling || status.Balance < j.cost {
-			return false
-		}
-	}
-	return len(w.olderInSameQueue(j)) == 0
-}
 
 // checkSymptoms fails the test for each symptom that has just lasted too long, and forgets those that are gone.
 func (w *steadyLoad) checkSymptoms(found map[symptom]time.Duration) {
@@ -157,23 +140,6 @@ func (w *steadyLoad) starvationExcuse(j *steadyJob) string {
 		return "guarantees.md: each reconnect lets later requests pass"
 	case sharesBudget && j.tenant != newTenants && slices.ContainsFunc(w.streams, bringsNewTenants):
 		return "tenants.md: many new tenants"
-	}
-	return ""
-}
-
-// idlenessExcuse names the passage of the manual that allows sem to idle now. It returns "" if there is none.
-func (w *steadyLoad) idlenessExcuse(sem *semaphore) string {
-	isPaused := func(want Want) bool { return w.definitions[want.Semaphore].Paused }
-	mayReserve := func(j *steadyJob) bool {
-		return len(j.request.Wants) > 1 && j.needs(sem.name) && !slices.ContainsFunc(j.request.Wants, isPaused)
-	}
-	switch {
-	case !slices.ContainsFunc(w.waiting, mayReserve):
-		return ""
-	case sem.def.Limit < LimitMax:
-		return "queue.md: permits are reserved for a request for several semaphores"
-	case sem.def.LimitsOrNone().Budgets["tokens"].Per > patience:
-		return "queue.md: a slow rate stays reserved for a request that it has cost a turn"
 	}
 	return ""
 }

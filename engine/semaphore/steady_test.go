@@ -93,6 +93,8 @@ type steadyLoad struct {
 	starvesAfter time.Duration
 	// symptoms has the time at which each symptom that lasts was first seen.
 	symptoms map[symptom]time.Duration
+	// fitted counts how often a waiter was seen to fit into free permits, and judged how often nothing excused that.
+	fitted, judged int
 }
 
 func newSteadyLoad(t *testing.T, random dice) *steadyLoad {
@@ -250,5 +252,6 @@ func (w *steadyLoad) summary() string {
 	for _, s := range w.streams {
 		fmt.Fprint(&text, "\n", s)
 	}
+	fmt.Fprintf(&text, "\nidleness: judged %d of %d waiters that fitted into free permits", w.judged, w.fitted)
 	return text.String()
 }
