@@ -77,6 +77,16 @@ var planted = []struct {
 		"now + w.total/2", "now + w.total/2; if MUTANT { w.keepUntil = Never }", suitesOfTheQueue,
 	},
 	{
+		"reservation rule 5: lost turns are forgotten", "reservation.go",
+		"w.total += now",
+		"if MUTANT { w.total = 0 }; w.total += now",
+		[]suite{{Dir: ".", Run: "TestScripts/lost_turns"}},
+	},
+	{
+		"reservation rule 5: each look at the queue restarts the wait for permits", "reservation.go",
+		"w.since = cmp.Or(", "if MUTANT { w.since = 0 }; w.since = cmp.Or(", suitesOfScenarios,
+	},
+	{
 		"reservation rule 6: reservations form a chain", "reservation.go",
 		"if bothFit {", "if MUTANT || bothFit {", suitesOfTheQueue,
 	},
@@ -115,6 +125,24 @@ var planted = []struct {
 		"if sem.def.MinHold > 0", "if !MUTANT && sem.def.MinHold > 0", suitesOfTheQueue,
 	},
 	{
+		"reservation rule 10: a waiter inherits more than it wants", "reservation.go",
+		"fewest := r.permits(sem).Weight",
+		"fewest := r.permits(sem).Weight; if MUTANT { fewest = LimitMax }",
+		[]suite{{Dir: ".", Run: "TestScripts/inheritance"}},
+	},
+	{
+		"reservation rule 10: a kept place inherits", "reservation.go",
+		"if r.state != stateWaiting || leases",
+		"if !MUTANT && r.state != stateWaiting || leases",
+		[]suite{{Dir: ".", Run: "TestScripts/inheritance"}},
+	},
+	{
+		"reservation rule 10: the oracle sees inherited permits idle", "reservation.go",
+		"return weight - r.inheritable(sem)",
+		"if MUTANT { return weight }; return weight - r.inheritable(sem)",
+		[]suite{{Dir: ".", Run: "RenderJobsLeave", Failure: "idleness gpu: got it"}},
+	},
+	{
 		"turns: a saved turn is used twice", "share.go",
 		"> r.waiter.turn.at {", "> r.waiter.turn.at && !MUTANT {", suitesOfTheQueue,
 	},
@@ -131,12 +159,24 @@ var planted = []struct {
 		"r.state == stateHeld &&", "!MUTANT && r.state == stateHeld &&", suitesOfTheQueue,
 	},
 	{
+		"turns: a recall asks only the last quota", "step_aside.go",
+		"at = max(at, b.ReadyAt(", "if MUTANT { at = 0 }; at = max(at, b.ReadyAt(", suitesOfScenarios,
+	},
+	{
+		"turns: only one holder's refund counts", "step_aside.go",
+		"tokens += scale", "if MUTANT { tokens = 0 }; tokens += scale", suitesOfScenarios,
+	},
+	{
 		"turns: a quota stays scarce after its reset", "share_tags.go",
 		"|| b.IsQuota() {", "|| !MUTANT && b.IsQuota() {", suitesOfTheQueue,
 	},
 	{
 		"turns: corrections count outside a shortage", "share_tags.go",
 		"&& ss.budgetShort {", "&& (MUTANT || ss.budgetShort) {", suitesOfTheQueue,
+	},
+	{
+		"forecast: only one waiter that stays counts", "forecast_timeouts.go",
+		"\ttaken[i] += scale", "if MUTANT { taken[i] = 0 }; taken[i] += scale", suitesOfScenarios,
 	},
 	{
 		"the backoff of an idle name is not loaded", "../internal/budget/ledger.go",
@@ -667,6 +707,12 @@ var suitesOfTheRules = []suite{
 }
 
 var suitesOfTheQueue = []suite{{Dir: ".", Run: "TestScripts"}, {Dir: ".", Run: "TestSteady|TwoBusyLimits|ThatPolls"}}
+
+// suitesOfScenarios begins with a test that fails where the others would loop forever.
+var suitesOfScenarios = []suite{
+	{Dir: ".", Run: "TheSlowestQuota"},
+	{Dir: ".", Run: "WhatIsReserved|WhoStandsAside|TheForecastAllows"},
+}
 
 var suitesOfRights = []suite{{Dir: "../../server", Run: "TestNoRouteOrTopicShows|TestATokenMadeByAToken"}}
 

@@ -119,7 +119,7 @@ func (o options) limits() *Limits {
 	}
 	l.ShareBudgets = map[string]map[string]Budget{}
 	if o["share_quota"] != "" {
-		l.ShareBudgets["*"] = options{"quota": o["share_quota"]}.limits().Budgets
+		l.ShareBudgets["*"] = options{"quota": o["share_quota"], "monthly": o["share_monthly"]}.limits().Budgets
 	}
 	for option, share := range map[string]string{"share_rate": "*", "acme_rate": "acme"} {
 		if o[option] != "" {
