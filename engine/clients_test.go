@@ -107,6 +107,31 @@ func TestARequestThatEndsInAnOutageKeepsQuotaOnlyIfItWasSent(t *testing.T) {
 	}
 }
 
+func TestTheLastCommandBeforeADisconnectMayHaveBeenSent(t *testing.T) {
+	c := &clients{disconnectSeq: 5}
+	for seq, want := range map[int64]bool{0: false, 4: true, 5: true, 6: false} {
+		if got := c.mayHaveSent(seq); got != want {
+			t.Errorf("command %d: got %t, want %t", seq, got, want)
+		}
+	}
+}
+
+func TestUntoldTakesBackAWaitAndALeaseThatIsNoLongerRenewed(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
+		holder := requestLease(e, onePermit("db", noWait), autoRenewed)
+		holder.awaitGrant(t)
+		holder.Abandon()
+		waiter := requestLease(e, onePermit("db", time.Minute), autoRenewed)
+
+		waiter.Untold()
+		holder.Untold()
+
+		assertFree(t, e, "db")
+	})
+}
+
 // An operator breaks a lease while its follower is disconnected. The next regular renewal is 20 minutes away, or never
 // comes. So the follower must renew within the 10 s of renewAllWithin after it reconnects, and tell the holder.
 func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {

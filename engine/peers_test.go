@@ -42,7 +42,7 @@ func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
 }
 
 // A large request and many small ones behind it wait through a follower, which dies. A grant to any of them would idle
-// until its TTL is over.
+// until its TTL is over. They get none either when the limit is raised.
 func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const limit = 200
@@ -63,6 +63,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 		}
 
 		leaderOf(e).removePeer(follower)
+		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 3 * limit}, Condition{}, "")))
 
 		db, err := e.Semaphore(t.Context(), "db")
 		testenv.NoError(t, err)

@@ -49,12 +49,23 @@ func TestTheForecastAllowsForWaitersThatLeaveOrStepAside(t *testing.T) {
 			rest: consume api cost=600 tenant=gamma; big: acquire api cost=700 wait=75s tenant=acme
 			try: acquire api cost=100 tenant=beta`, 80 * s},
 		"another tenant that stays takes only common tokens": {`
-			put api rate=10/1s burst=1000 share_by=tenant share_quota=1000/day` + spend400 + `
+			put api rate=10/1s burst=1000 share_by=tenant share_rate=1000/100h` + spend400 + `
 			rest: consume api cost=600 tenant=gamma; stays: acquire api cost=600 wait=1h tenant=acme
 			big: acquire api cost=700 wait=3s tenant=beta` + costs10, 61 * s},
 		"one of the same tenant takes its own quota": {"put api share_by=tenant share_quota=1000/hour" + spend400 + `
 			big: acquire api cost=700 wait=3s tenant=beta
 			stays: acquire api cost=600 wait=2h tenant=beta` + costs10, 59 * time.Minute},
+		"the tenant whose turn it is takes from a common quota": {`
+			put api limit=1 share_by=tenant quota=1000/hour; holder: acquire api cost=400 tenant=gamma
+			stays: acquire api cost=595 wait=2h tenant=acme` + leavesIn3s + costs10, 59 * time.Minute},
+		"further tenants do not, since they can step aside": {`
+			put api share_by=tenant quota=1000/hour; holder: acquire api cost=400 tenant=gamma` + leavesIn3s + `
+			stays: acquire api cost=595 wait=2h tenant=acme` + costs10, 3 * s},
+		// Beta makes 25 requests, and Acme gets as many turns, which is 500 tokens.
+		"another tenant takes turns with those that stay": {`
+			put api monthly=9000 rate=10/1s burst=1000 share_by=tenant; spent: consume api tenant=gamma cost=1000` +
+			leavesIn3s + repeated(24, "beta", "acquire api cost=10 wait=1h tenant=beta") +
+			repeated(30, "acme", "acquire api cost=10 wait=1h tenant=acme") + costs10, 50 * s},
 		"a waiter with a reservation counts once": {`
 			put api rate=10/1s burst=1000; put lock limit=1; spent: consume api cost=950; job: acquire lock
 			both: acquire lock api cost=50 wait=1h` + leavesIn3s + "try: acquire api cost=100", 10 * s},
@@ -103,6 +114,18 @@ func TestTheForecastAllowsForWaitersThatLeaveOrStepAside(t *testing.T) {
 				t.Errorf("got the advice to retry after %q, want %v", got, c.want)
 			}
 		})
+	}
+}
+
+func TestNoForecastAfterTimeoutsEndsBeforeABackoff(t *testing.T) {
+	t.Parallel()
+	w := scenario(t, `
+		put api monthly=1000; call: acquire api cost=400; big: acquire api cost=700 wait=3s
+		release call backoff=20s; cheap: acquire api cost=1 wait=1h`)
+	cheap := w.requests["cheap"]
+
+	if got := w.forecastAfterTimeouts(cheap.semaphores[0], cheap) - w.now; got != 20*time.Second {
+		t.Errorf("got a wait of %v, want 20s", got)
 	}
 }
 

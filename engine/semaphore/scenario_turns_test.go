@@ -156,7 +156,7 @@ func TestWhichTenantGoesFirst(t *testing.T) {
 			a: acquire api tenant=acme cost=70 wait=24h; after 1h; b: acquire api tenant=beta cost=1`, ""},
 		"a tenant that has used its turn can be owed another": {aStandsAside + `
 			after 59m; b: acquire api tenant=acme cost=100 wait=24h
-			rest: consume api tenant=beta cost=30; c: acquire api tenant=beta cost=1 wait=24h; after 1h`, "a b"},
+			rest: consume api tenant=beta cost=30; c: acquire api tenant=delta cost=1 wait=24h; after 1h`, "a b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := scenario(t, c.script)
