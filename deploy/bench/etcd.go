@@ -31,7 +31,7 @@ func (b *bench) besideEtcd(rtt time.Duration) {
 
 	ourWrite, theirWrite := b.fastestGrant(server), b.fastestEtcdPut(endpoints)
 	if min(ourWrite, theirWrite) < rtt {
-		b.Fatalf("bench: a write took %v in permitd and %v in etcd, want at least %v in both", ourWrite, theirWrite, rtt)
+		b.Fatalf("bench: a write took %v in permitd and %v in etcd, want at least %v", ourWrite, theirWrite, rtt)
 	}
 	b.report(ours.rate()/theirs.rate(), "x etcd")
 	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; fastest lone write %v beside %v",

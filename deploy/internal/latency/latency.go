@@ -3,14 +3,19 @@ package latency
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 )
 
-// At most 4 MiB are under way, which is the largest send buffer of TCP on Linux by default.
 const (
+	// bytesMax is how much may be under way. It is the largest send buffer of TCP on Linux by default.
+	bytesMax  = 4 << 20
 	chunkSize = 64 << 10
-	chunksMax = 64
+	// chunksMax is large, or a stream of many small messages would wait for room, and so be delayed twice.
+	chunksMax = 4096
 )
 
 // Copy passes what it reads to write, each chunk after the time that delay returns when it is read. It returns, with
@@ -21,12 +26,14 @@ func Copy(write func([]byte) error, from io.ReadCloser, delay func() time.Durati
 		due  time.Time
 	}
 	chunks := make(chan chunk, chunksMax)
+	room := semaphore.NewWeighted(bytesMax)
 	go func() {
 		defer close(chunks)
 		buffer := make([]byte, chunkSize)
 		for {
 			n, err := from.Read(buffer)
 			if n > 0 {
+				_ = room.Acquire(context.Background(), int64(n)) // Only a cancelled context causes an error.
 				chunks <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(delay())}
 			}
 			if err != nil {
@@ -36,11 +43,13 @@ func Copy(write func([]byte) error, from io.ReadCloser, delay func() time.Durati
 	}()
 	for c := range chunks {
 		time.Sleep(time.Until(c.due))
+		room.Release(int64(len(c.data)))
 		if write(c.data) != nil {
 			break
 		}
 	}
 	_ = from.Close()
-	for range chunks { // until the reader has ended
+	for c := range chunks { // until the reader has ended
+		room.Release(int64(len(c.data)))
 	}
 }
