@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/tetratelabs/wazero/api"
+	"github.com/tetratelabs/wazero/sys"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
@@ -55,6 +56,16 @@ func TestTheSemaphoresOfARequestShareItsTimeForWaiting(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestOneWaitForASlotDoesNotUseUpTheTimeOfARequest(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		req := &request{clientWaits: true, now: time.Now()}
+
+		if got := req.limitWait(defaultSlotTimeout); got != 2*time.Second {
+			t.Errorf("got a wait of %v, want 2s", got)
+		}
+	})
 }
 
 // Each call has a timeout of 200 ms, and a second try if it times out.
@@ -122,6 +133,59 @@ func TestACrashIsFinalHoweverLateOrSlowTheCall(t *testing.T) {
 				t.Errorf("awaitsCompiler=%t: got %v, want a trap", awaitsCompiler, a)
 			}
 		})
+	}
+}
+
+// closedCall stands in for the evaluate of an instance that an earlier call's deadline has just closed.
+type closedCall struct{ api.Function }
+
+func (closedCall) CallWithStack(context.Context, []uint64) error {
+	return sys.NewExitError(sys.ExitCodeDeadlineExceeded)
+}
+
+// Each try uses up an instance, of which there are enough.
+func TestHowOftenAFailingCallIsTried(t *testing.T) {
+	enforced := func(r *runner, b *engine.Binding, req *request) Answer { return r.answer(b, req, false /* shadow */) }
+	loop := delayedCall{work: time.Hour}
+	for name, c := range map[string]struct {
+		ask     func(*runner, *engine.Binding, *request) Answer
+		call    api.Function
+		timeout time.Duration
+		want    int
+	}{
+		"a loop":                    {enforced, loop, TimeoutMax - time.Millisecond, 2},
+		"a loop that uses all time": {enforced, loop, TimeoutMax, 1},
+		"closed instances":          {enforced, closedCall{}, TimeoutMax, 2},
+		"a loop without a client":   {(*runner).evaluatePatiently, loop, TimeoutMin, 3},
+		"a crash without a client":  {(*runner).evaluatePatiently, trappingCall{}, TimeoutMin, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				_, r := newDelayedRunner(t, make([]delayedCall, 8)...)
+				for _, i := range r.idle {
+					i.evaluate = c.call
+				}
+				instances := len(r.idle)
+
+				c.ask(r, &engine.Binding{Timeout: c.timeout}, &request{requested: 1})
+
+				if got := instances - len(r.idle); got != c.want {
+					t.Errorf("got %d tries, want %d", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestALoopIsFinalOnANewLeaderThatNeverCompiles(t *testing.T) {
+	t.Parallel()
+	oldLeader, store := newHost(t, Config{Engine: Interpreter})
+	mustPut(t, oldLeader, "p", faultInjectingPolicy())
+	h := newFollowerHost(t, Config{Engine: Interpreter})
+	testenv.NoError(t, h.Lead(t.Context(), store))
+
+	if a := ask(h, engine.Binding{Name: "p"}, triggerLoop); faultKind(a) != FaultTimeout {
+		t.Errorf("got %v, want the fault %s", a, FaultTimeout)
 	}
 }
 
