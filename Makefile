@@ -1,7 +1,7 @@
 # Every target is a line of `make help`.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci deploy-check redis-matrix platforms release tools sim model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -91,6 +91,10 @@ sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the 
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' -skip OfPromises ./engine/semaphore ./engine/quorum ./engine ./server/client -sim.seeds=$(SEEDS)
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulationOfPromises' ./server/client -sim.seeds=$$(( ($(SEEDS) + 9) / 10 ))
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' ./server/internal/watch -sim.seeds=$$(( ($(SEEDS) + 9) / 10 ))
+
+replay: ## try schedules for SEED=7 of TEST=TestSimulation in PACKAGE=./engine/quorum or ./engine until one fails; SCHEDULE=3 repeats one exactly
+	@$(GO) run ./deploy/tests/replay -package='$(PACKAGE)' -test='$(or $(TEST),TestSimulation)' -seed='$(SEED)' \
+		$(if $(SCHEDULES),-schedules='$(SCHEDULES)') $(if $(SCHEDULE),-schedule='$(SCHEDULE)')
 
 model-check: ## try every order of the replication's steps within small bounds, and see that fail without a rule (some minutes, 4 GB); CASES=late_pause for some
 	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -run '^TestModel/($(CASES))' ./engine/quorum

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -304,7 +305,7 @@ func simulate(t *testing.T, seed uint64) {
 	if got := s.log.lossWarnings.Load(); got > 0 && !checker.mayLoseQuorum {
 		t.Errorf("got %d warnings of a loss, want none while a quorum is intact", got)
 	}
-	if t.Failed() {
+	if t.Failed() || runtime.GOARCH == "wasm" { // CI compares the traces of two replays.
 		t.Log(strings.Join(checker.trace, "\n"))
 	}
 	t.Logf("%d nodes, a quorum may lose data: %t, %d commits, %d reigns, %d cold starts",

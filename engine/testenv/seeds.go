@@ -3,6 +3,7 @@ package testenv
 import (
 	"flag"
 	"fmt"
+	"runtime"
 	"testing"
 )
 
@@ -29,12 +30,22 @@ func (r *SeedRange) Run(t *testing.T, simulate func(t *testing.T, seed uint64)) 
 		seed := r.First + n
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Cleanup(func() {
-				if t.Failed() {
-					t.Log("The seed does not fix the order of goroutines, so this may fail only in some runs:")
-					t.Logf("go test -count=100 %s -run '^%s$' -sim.seeds=1 -sim.seed=%d", r.pkg, name, seed)
+				if t.Failed() && runtime.GOARCH != "wasm" { // A replay prints its own command.
+					t.Log(r.advice(name, seed))
 				}
 			})
 			simulate(t, seed)
 		})
 	}
+}
+
+// advice says how to see the failure of a seed again. `make replay` takes only the engine and the quorum.
+func (r *SeedRange) advice(test string, seed uint64) string {
+	const problem = "The seed does not fix the order of goroutines"
+	if r.pkg == "./engine" || r.pkg == "./engine/quorum" {
+		return fmt.Sprintf("%s. This looks for an order that fails, and can repeat it exactly:\n"+
+			"make replay PACKAGE=%s TEST=%s SEED=%d", problem, r.pkg, test, seed)
+	}
+	return fmt.Sprintf("%s, so this may fail only in some runs:\n"+
+		"go test -count=100 %s -run '^%s$' -sim.seeds=1 -sim.seed=%d", problem, r.pkg, test, seed)
 }
