@@ -94,13 +94,13 @@ func (r Release) Source() (string, error) {
 }
 
 // BuildFlag returns a flag that all go commands in the release's source must pass, in order to share Go's build cache.
-// It turns inlining off, which saves a third of the build time, except for the releases whose speed the benchmark
-// measures. Those are [Last], and [V13] for the watches.
+// Nobody debugs a release, so it gets no DWARF. The flag also turns inlining off, which saves a third of the build
+// time, except for the releases whose speed the benchmark measures. Those are [Last], and [V13] for the watches.
 func (r Release) BuildFlag() string {
 	if r == Last || r == V13 {
-		return "-gcflags="
+		return "-gcflags=./...=-dwarf=false"
 	}
-	return "-gcflags=./...=-l"
+	return "-gcflags=./...=-dwarf=false -l"
 }
 
 // Program returns the path of the release's permitd. The first call builds it, which may download modules and take
