@@ -2,8 +2,11 @@ package compat
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -51,23 +54,32 @@ func TestTheReleasedJavaClientWorks(t *testing.T) {
 }
 
 // compileJava compiles a program of testdata and Waiter with the client of a source tree, and returns their class path.
+// Each client is compiled once, for all programs.
 func compileJava(t *testing.T, program, source string) string {
 	const pom, waiter = "../../clients/java/pom.xml", "testdata/Waiter.java"
 	libraries := must(cache.Dir("java/libraries-"+must(cache.Hash(pom)), func(dir string) error {
 		compile(t, "mvn", "-B", "-q", "-f", pom, "dependency:copy-dependencies", "-DoutputDirectory="+dir)
 		return nil
 	})) + "/*"
+	sources := source + "/deploy/clients/java/src/main/java"
+	// This leaves out module-info.java, with which javac would look for the libraries on the module path.
+	client := javac(t, libraries, must(filepath.Glob(sources+"/io/github/permitd/*.java"))...)
+	return javac(t, client, program+"/Program.java", waiter)
+}
+
+// javac compiles Java files, unless the cache has their classes. It returns classPath with those classes in front.
+func javac(t *testing.T, classPath string, files ...string) string {
 	link := must(exec.LookPath("javac"))
-	javac := must(filepath.EvalSymlinks(link))
-	client := source + "/deploy/clients/java/src/main/java"
-	hash := must(cache.Hash(javac, pom, client, program, waiter))
-	classes := must(cache.Dir("java/compat-"+hash, func(dir string) error {
-		// With the client on the source path, javac would take the programs for parts of the client's module.
-		compile(t, javac, "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8",
-			"-cp", libraries+":"+client, "-d", dir, program+"/Program.java", waiter)
+	compiler := must(filepath.EvalSymlinks(link))
+	sources := must(cache.Hash(append(files, compiler)...))
+	libraries := sha256.Sum256([]byte(classPath)) // The folders of the class path have hashes in their names.
+	name := fmt.Sprintf("java/compat-%s-%.8x", sources, libraries)
+	classes := must(cache.Dir(name, func(dir string) error {
+		flags := []string{"-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-encoding", "UTF-8"}
+		compile(t, compiler, slices.Concat(flags, []string{"-cp", classPath, "-d", dir}, files)...)
 		return nil
 	}))
-	return classes + ":" + libraries
+	return classes + ":" + classPath
 }
 
 // eachPairing runs the programs that were written for these releases, side by side. Each uses the client of its release

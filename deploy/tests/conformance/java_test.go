@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -96,10 +97,10 @@ func inJava(t *testing.T, env ...string) *actor {
 
 func TestTheJavaClientPassesItsUnitTests(t *testing.T) {
 	t.Parallel()
-	testenv.Need(t, "java", "javac", "mvn")
-	must(cache.Hash("../../clients/java/src")) // Go's cache of test results notices only the files that a test reads.
+	target := t.TempDir() // Maven writes its reports beside the classes.
+	testenv.NoError(t, os.CopyFS(target, os.DirFS(needJava(t))))
 
-	err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+t.TempDir(), "test")
+	err := build("", "mvn", "-B", "-q", "-f", "../../clients/java", "-Dpermitd.target="+target, "surefire:test")
 
 	testenv.NoError(t, err)
 }
