@@ -9,6 +9,7 @@ import (
 
 func TestNothingHereImportsDeployNotEvenATest(t *testing.T) {
 	t.Parallel()
+	testenv.DependOn(t, ".")
 	out, err := testenv.Command("go", "list",
 		"-f", "{{.ImportPath}} imports {{.Imports}} {{.TestImports}} {{.XTestImports}}", "./...").Output()
 	if err != nil {

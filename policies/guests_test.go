@@ -53,6 +53,7 @@ func goGuest(t testing.TB, name string) []byte {
 	if !testenv.Racing() {
 		testenv.Extended(t)
 	}
+	testenv.DependOn(t, ".")
 	guests, err := goGuests()
 	if err != nil {
 		t.Fatal(err)

@@ -25,9 +25,19 @@ func init() {
 // test starts its own binary as permitd, under a debugger, and in other modules, which import this package through
 // redistest.
 func startedByGoTest() bool {
-	info, ok := debug.ReadBuildInfo()
-	ours := ok && strings.HasPrefix(info.Path, "github.com/permitd/permitd/")
+	ours := strings.HasPrefix(testedPackage(), module+"/")
 	return ours && slices.Contains(os.Args, "-test.paniconexit0") // go test always passes this flag.
+}
+
+const module = "github.com/permitd/permitd"
+
+// testedPackage returns the import path of the package whose tests this process runs.
+func testedPackage() string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return ""
+	}
+	return strings.TrimSuffix(info.Path, ".test")
 }
 
 var proxyVariable = regexp.MustCompile(`(?i)^(http|https|all|no)_proxy$`)

@@ -9,7 +9,7 @@ import (
 
 func TestEveryPackageThatStartsProcessesIsIsolatedInItsTests(t *testing.T) {
 	Need(t, "go")
-	const self = "github.com/permitd/permitd/engine/testenv"
+	DependOn(t, "../..")
 	const format = `{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{join .Imports " "}} ` +
 		`{{join .TestImports " "}} {{join .XTestImports " "}}{{end}}`
 

@@ -87,17 +87,21 @@ func executable(name string) bool {
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		skip(t, "make test")
+		t.Skipf("needs make test")
 	}
 }
 
 // Extended leaves the test to `make test-all`. [Need] calls it for every tool that `make test` does not install, so a
 // test calls it only if it looks for its tool by itself, compiles for another target, or works at a large scale.
+//
+// Such tests run interpreters and compilers, which may read any file. So Go runs them again after any change to the
+// checkout.
 func Extended(t testing.TB) {
 	t.Helper()
 	if size := os.Getenv("TESTENV_SIZE"); testing.Short() || size == "core" || size == "go" {
-		skip(t, "make test-all")
+		leaveTo(t, "make test-all")
 	}
+	NoError(t, dependOnCheckout())
 }
 
 // Slow leaves the test to `make test-go`. It is for a test of a less common case that takes over five seconds, for
@@ -105,8 +109,22 @@ func Extended(t testing.TB) {
 func Slow(t testing.TB) {
 	t.Helper()
 	if testing.Short() || os.Getenv("TESTENV_SIZE") == "core" {
-		skip(t, "make test-go")
+		leaveTo(t, "make test-go")
 	}
+}
+
+// leaveTo skips a test that belongs to a larger size of the suite.
+func leaveTo(t testing.TB, target string) {
+	t.Helper()
+	test, _, _ := strings.Cut(t.Name(), "/")
+	NoError(t, noteDeferred(test))
+	t.Skipf("needs %s", target)
+}
+
+// noteDeferred adds a pattern of this package's tests to the list of those that have not run at their full size. In
+// CI, `make test` writes that list, and `make test-all` runs only the tests on it.
+func noteDeferred(pattern string) error {
+	return appendTo(os.Getenv("TESTENV_DEFERRED"), testedPackage()+" "+pattern+"\n")
 }
 
 // Racing reports whether the race detector is on, which makes computing ten times as slow.
@@ -118,10 +136,13 @@ func Racing() bool {
 // Seeds is the default number of seeds of a simulation: usual, or a fifth of it in `make test` and under the race
 // detector.
 func Seeds(usual int) int {
-	if os.Getenv("TESTENV_SIZE") == "core" || Racing() {
-		return usual / 5
+	if os.Getenv("TESTENV_SIZE") != "core" && !Racing() {
+		return usual
 	}
-	return usual
+	if err := noteDeferred(".*"); err != nil { // Any test of the package may use the seeds.
+		panic("testenv: " + err.Error())
+	}
+	return usual / 5
 }
 
 // Missing skips the test for lack of something that [Need] cannot look for, such as "root" or "Java 17".
@@ -131,38 +152,24 @@ func Missing(t testing.TB, needs ...string) {
 	if os.Getenv("CI") == "true" {
 		t.Fatalf("needs %s, and with CI=true no test may be skipped: see `make tools`", strings.Join(needs, ", "))
 	}
-	skip(t, needs...)
-}
-
-// skip skips the test and reports what it needs, which is a tool or a larger size.
-func skip(t testing.TB, needs ...string) {
-	t.Helper()
-	if err := report(t.Name(), needs); err != nil {
-		t.Fatal(err)
+	// The report's path differs in each run of `make test`. So Go never reuses the result of a package that has come
+	// here, and each run reports again what is lacking.
+	for _, need := range needs {
+		NoError(t, appendTo(os.Getenv("TESTENV_REPORT"), need+"\t"+packageDir+"\t"+t.Name()+"\n"))
 	}
 	t.Skipf("needs %s", strings.Join(needs, ", "))
 }
 
-// report appends a line for each need to the file that `make test` summarizes. Every run has another file, so Go's test
-// cache never hides a skipped test.
-func report(test string, needs []string) error {
-	path := os.Getenv("TESTENV_REPORT")
+// appendTo adds a line to a file that .ci/test.sh reads. It does nothing if path is empty.
+func appendTo(path, line string) error {
 	if path == "" {
 		return nil
-	}
-	dir, err := os.Getwd()
-	if err != nil {
-		return err
-	}
-	var lines []byte
-	for _, need := range needs {
-		lines = fmt.Appendf(lines, "%s\t%s\t%s\n", need, dir, test)
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(lines)
+	_, err = file.WriteString(line)
 	return errors.Join(err, file.Close())
 }
 

@@ -14,6 +14,8 @@ import (
 	"time"
 )
 
+const self = "github.com/permitd/permitd/engine/testenv"
+
 // recorder notes how a test would have ended.
 type recorder struct {
 	testing.TB
@@ -51,27 +53,31 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 		{"true", "core", need("go", "sh"), "ran", ""},
 		{"", "all", need("absent", "go", "../.venv/bin/absent"), "skipped", "absent,absent in deploy/clients/.venv"},
 		{"true", "all", need("go", "absent"), "failed", ""},
-		{"true", "short", need("sh"), "skipped", "make test"},
-		{"true", "core", need("sh", "ls"), "skipped", "make test-all"},
+		{"true", "short", need("sh"), "skipped", ""},
+		{"true", "core", need("sh", "ls"), "deferred", ""},
 		{"true", "", need("sh", "ls"), "ran", ""},
 		{"true", "core", Long, "ran", ""},
-		{"true", "short", Long, "skipped", "make test"},
+		{"true", "short", Long, "skipped", ""},
 		{"true", "go", Slow, "ran", ""},
-		{"true", "core", Slow, "skipped", "make test-go"},
-		{"true", "go", Extended, "skipped", "make test-all"},
+		{"true", "core", Slow, "deferred", ""},
+		{"true", "go", Extended, "deferred", ""},
 		{"true", "all", Extended, "ran", ""},
-		{"true", "core", Extended, "skipped", "make test-all"},
-		{"true", "short", Extended, "skipped", "make test-all"},
+		{"true", "core", Extended, "deferred", ""},
+		{"true", "short", Extended, "deferred", ""},
 		{"true", "core", func(t testing.TB) { Missing(t, "root") }, "failed", ""},
 	} {
-		file := filepath.Join(t.TempDir(), "report")
+		file, deferred := filepath.Join(t.TempDir(), "report"), TempFile(t, "")
 		t.Setenv("CI", test.ci)
 		t.Setenv("TESTENV_REPORT", file)
+		t.Setenv("TESTENV_DEFERRED", deferred)
 		t.Setenv("TESTENV_SIZE", test.size)
 		if err := short.Set(fmt.Sprint(test.size == "short")); err != nil {
 			t.Fatal(err)
 		}
 		r := record(t, test.declare)
+		if r.outcome == "skipped" && string(must(os.ReadFile(deferred))) == self+" "+t.Name()+"\n" {
+			r.outcome = "deferred"
+		}
 		text, _ := os.ReadFile(file) // absent if nothing was reported
 		var reported []string
 		for line := range strings.Lines(string(text)) {
@@ -82,6 +88,20 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 			t.Errorf("row %d: got %s with the reports %q, want %s with %q",
 				i, r.outcome, reported, test.outcome, test.reported)
 		}
+	}
+}
+
+func TestASubtestDefersItsWholeTestAndFewerSeedsDeferThePackage(t *testing.T) {
+	deferred := TempFile(t, "")
+	t.Setenv("TESTENV_DEFERRED", deferred)
+	t.Setenv("TESTENV_SIZE", "core")
+
+	t.Run("subtest", func(t *testing.T) { record(t, Slow) })
+	Seeds(50)
+
+	want := self + " " + t.Name() + "\n" + self + " .*\n"
+	if got := string(must(os.ReadFile(deferred))); got != want {
+		t.Errorf("got the deferred tests %q, want %q", got, want)
 	}
 }
 

@@ -75,7 +75,7 @@ func TestEveryCommandInTheDocumentationWorks(t *testing.T) {
 var programDir string
 
 var buildOnce = sync.OnceValues(func() ([]byte, error) {
-	return testenv.Command("go", "build", "-o", programDir, "../..").CombinedOutput()
+	return testenv.Command("go", "build", "-ldflags=-w", "-o", programDir, "../..").CombinedOutput()
 })
 
 // build returns a directory with the program.

@@ -8,7 +8,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"net/http"
 	"os"
@@ -50,13 +49,9 @@ func needProgram(t *testing.T) {
 	}
 }
 
-// build returns the path of the program. It lists the source first, because Go's test cache knows only what a test
-// reads itself.
+// build returns the path of the program.
 func build(t *testing.T) string {
-	for _, source := range []string{"main.go", "go.sum", "engine", "openapi", "policies", "server", "web"} {
-		// The build reports what is missing.
-		_ = filepath.WalkDir("../../../"+source, func(string, fs.DirEntry, error) error { return nil })
-	}
+	testenv.DependOn(t, "../../..")
 	path := filepath.Join(t.TempDir(), "permitd.exe") // Windows needs the suffix, and the others do not mind
 	said, err := testenv.Command("go", "build", "-ldflags=-s -w", "-o", path, "../../..").CombinedOutput()
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 func runWithMocks(t *testing.T, mocks map[string]string, programs string, script ...string) string {
 	t.Helper()
 	testenv.Need(t, "sh")
+	testenv.DependOn(t, "../../..")
 	dir := t.TempDir()
 	for name, line := range mocks {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+line+"\n"), 0o700); err != nil {

@@ -167,6 +167,7 @@ func TestTheRootHasOneGoFile(t *testing.T) {
 // listDependencies returns what each package depends on, tests aside.
 func listDependencies(t *testing.T) map[string][]string {
 	t.Helper()
+	testenv.DependOn(t, "../../..")
 	cmd := testenv.Command("go", "list", "-json=ImportPath,Deps", "./...")
 	cmd.Dir = "../../.."
 	out, err := cmd.Output()

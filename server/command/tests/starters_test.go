@@ -19,7 +19,8 @@ func TestAStarterBuildsTheSameModuleInEveryFolderAndCommit(t *testing.T) {
 			versionAfter := func(script string) string {
 				p := newStarter(t, language)
 				// The GOFLAGS of make test would hide a missing -buildvcs=false.
-				p.build("export GOFLAGS= GIT_CONFIG_GLOBAL=/dev/null npm_config_prefer_offline=true; " + script)
+				p.build(`export GOFLAGS="$GOFLAGS -buildvcs=auto" GIT_CONFIG_GLOBAL=/dev/null ` +
+					"npm_config_prefer_offline=true; " + script)
 				module, err := os.ReadFile(filepath.Join(p.dir, "policy.wasm"))
 				testenv.NoError(t, err)
 				return versionOf(module)
