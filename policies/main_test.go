@@ -29,7 +29,6 @@ var racing = testenv.Racing()
 var sharedCode string
 
 func TestMain(m *testing.M) {
-	CompileChild()
 	startAndTrialTimeout = generousTimeout
 	var err error
 	if sharedCode, err = os.MkdirTemp("", "permitd-code-"); err != nil {

@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/redisnode/redistest"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command"
 )
 
@@ -97,7 +96,6 @@ var soakRow = row{
 func allRows() []row { return slices.Concat(rows, overloadRows, []row{soakRow}, peerRows) }
 
 func main() {
-	policies.CompileChild()
 	// The rows start this program again for their child processes: as permitd, as a slow network or as idle holders.
 	if len(os.Args) > 1 && (os.Args[1] == "serve" || os.Args[1] == "proxy") {
 		go endWithParent()

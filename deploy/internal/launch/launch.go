@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command"
 )
 
@@ -33,7 +32,6 @@ const (
 // before the tests. It returns the path of the binary. In a process that a test has started from that path, it runs
 // permitd's command line and exits.
 func ActAsPermitd() (binary string) {
-	policies.CompileChild()
 	if os.Getenv(actVariable) != "" {
 		if len(os.Args) > 1 && os.Args[1] == "serve" {
 			go exitWithTest()
