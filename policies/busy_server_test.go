@@ -353,3 +353,35 @@ func TestAnUploadWarnsIfTheCompiledModuleExceedsTheShortestTimeout(t *testing.T)
 		}
 	}
 }
+
+// The module loops if it has a configuration, and is uploaded while its binding has the shortest timeout.
+func TestTheWarningOfASlowModuleLastsOnlyWhileABindingHasThatTimeout(t *testing.T) {
+	t.Parallel()
+	module := policyOf(func(m *Builder) [][]byte {
+		configLength := Cat(Const32(0), Const32(0), Call(addImport(m, hostModule, "config_get")), Extend)
+		return [][]byte{configLength, IfZero64, Const64(1), Return, End, Forever, Const64(1)}
+	})
+	h, store := newHost(t, Config{Engine: Compiler})
+	store.bind("a", engine.Binding{Name: "p", Config: "x", Timeout: TimeoutMin}, engine.Binding{})
+	sum := mustPut(t, h, "p", module).Versions[0].SHA256
+
+	for _, step := range []struct {
+		name, semaphore string
+		binding         engine.Binding
+		want            int
+	}{
+		{"a second binding with a long timeout", "b", engine.Binding{Name: "p", Timeout: TimeoutMax}, 1},
+		{"both timeouts raised", "a", engine.Binding{Name: "p", Timeout: TimeoutMax}, 0},
+		{"a pin of another version", "c", engine.Binding{Name: "p", Version: "12345678", Timeout: TimeoutMin}, 0},
+		{"a pin of this version", "c", engine.Binding{Name: "p", Version: sum, Timeout: TimeoutMin}, 1},
+	} {
+		store.bind(step.semaphore, step.binding, engine.Binding{})
+
+		p, err := h.Get(t.Context(), "p")
+
+		testenv.NoError(t, err)
+		if got := p.Versions[0].Warnings; len(got) != step.want {
+			t.Errorf("%s: got the warnings %q, want %d", step.name, got, step.want)
+		}
+	}
+}

@@ -116,7 +116,11 @@ type loadedVersion struct {
 }
 
 // New returns a host. Check, EvaluateModule, EvaluateSemaphore and Replay work at once, and the other methods after
-// Lead. A server.Server calls Lead and Close for its host. The program must call CompileChild first in main.
+// Lead. A server.Server calls Lead and Close for its host.
+//
+// The host compiles a module in a child process, which is the same program without its environment. That child never
+// reaches main, but it runs the initialisers of the packages that Go initialises before this one. Those must neither
+// fail there nor have effects outside the process.
 func New(cfg Config) (*Host, error) {
 	h := &Host{
 		engine:        cfg.Engine,
@@ -555,7 +559,8 @@ func (h *Host) unload(name string) {
 
 // describe returns all that is known about a policy.
 func (h *Host) describe(name string, r *record, uses []use) Policy {
-	p := Policy{Name: name, Rev: r.Rev, Versions: r.Versions, UsedBy: []Use{}, State: "idle", Builtin: r.builtin}
+	p := Policy{Name: name, Rev: r.Rev, UsedBy: []Use{}, State: "idle", Builtin: r.builtin}
+	p.Versions = withoutOutdatedWarnings(r.Versions, uses)
 	for _, u := range uses {
 		p.UsedBy = append(p.UsedBy, u.Use)
 	}

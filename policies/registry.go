@@ -176,7 +176,6 @@ func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mu
 	h.finishUpload(ctx, s, records, plan)
 	p := h.describe(name, records[name], plan.uses[name])
 	p.Warnings = plan.warnings
-	p.Versions = slices.Clone(p.Versions)
 	p.Versions[0].Warnings = report.Warnings // An earlier release may have stored the same module with fewer checks.
 	if old := plan.before[name]; old != nil {
 		p.PreviousSHA256 = old.Versions[0].SHA256
@@ -278,7 +277,7 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	}
 	h.finishUpload(ctx, s, records, plan)
 	p.Rev = records[name].Rev
-	p.Versions = records[name].Versions
+	p.Versions = withoutOutdatedWarnings(records[name].Versions, plan.uses[name])
 	p.Warnings = plan.warnings
 	return p, nil
 }

@@ -65,6 +65,7 @@ const (
 	// WarningConstructors means that nothing calls the constructors of a module in C or C++. Advice is appended.
 	WarningConstructors = "constructors"
 	// WarningSlow means that the compiled module exceeds the timeout of a binding, or the default. Advice is appended.
+	// A Policy lacks this warning while its bindings have longer timeouts.
 	WarningSlow = "slow"
 )
 
@@ -116,11 +117,34 @@ func (p *program) warnIfSlow(b engine.Binding, requests []request) (warnings []s
 	}
 	for at := range requests {
 		if a := run.evaluatePatiently(&b, &requests[at]); a.timedOut() {
-			return []string{fmt.Sprintf("%s: the module needs more than %v, so requests fail with that timeout; "+
-				"a binding's timeout can be up to %v", WarningSlow, timeoutOf(&b), TimeoutMax)}
+			return []string{fmt.Sprintf("%s%v, so requests fail with that timeout; a binding's timeout can be up to %v",
+				slowPrefix, timeoutOf(&b), TimeoutMax)}
 		}
 	}
 	return nil
+}
+
+// slowPrefix precedes the timeout in a WarningSlow. Stored versions have that text, so it must not change.
+const slowPrefix = WarningSlow + ": the module needs more than "
+
+// withoutOutdatedWarnings returns a copy of a policy's versions. It leaves out a WarningSlow if all bindings that may
+// run that version now have a longer timeout than the one that the module exceeded.
+func withoutOutdatedWarnings(versions []Version, uses []use) []Version {
+	versions = slices.Clone(versions)
+	for i, v := range versions {
+		var timeouts []time.Duration
+		for _, u := range uses {
+			if strings.HasPrefix(v.SHA256, u.Version) {
+				timeouts = append(timeouts, u.timeout)
+			}
+		}
+		versions[i].Warnings = slices.DeleteFunc(slices.Clone(v.Warnings), func(warning string) bool {
+			text, _, _ := strings.Cut(strings.TrimPrefix(warning, slowPrefix), ",")
+			exceeded, err := time.ParseDuration(text)
+			return err == nil && len(timeouts) > 0 && slices.Min(timeouts) > exceeded
+		})
+	}
+	return versions
 }
 
 // skipsConstructors reports whether a module expects its host to run its C or C++ constructors, as one that is linked
