@@ -292,32 +292,36 @@ const cases = {
     }
   },
 
-  async testAnIgnoredArgumentIsLoggedOnce() {
+  async testCorrectCodeLogsNoWarning() {
+    const done = () => {}
+    // These are the arguments of listeners: for a DOM event, a signal, a child's exit, an error and a framework's hook.
+    for (const args of [[new Event("abort")], ["SIGTERM", 15], [0, null], [new Error("failed")], [{}, done]]) {
+      const client = new Permitd(url, {token, nameInOurConfig: "gpu"})
+      const lease = await client.acquire("gpu", {limit: 1, cost: undefined})
+      await lease.release.bind(lease)(...args)
+      await client.close.bind(client)(...args)
+    }
+    await permits.holding("gpu", lease => [0].forEach(lease.backoff, lease))
+    await permits.holding("gpu", {permits: "all_free", wait: 5}, done)
+    assert.deepEqual(warnings, [])
+  },
+
+  async testOptionsThatAreNoObjectAndACallbackAreLoggedOnce() {
     const work = () => {}
     const ignored = () => warnings.splice(0).filter(text => text.includes(" ignores "))
-    await permits.holding("gpu", {limit: 100, cost: undefined}, lease => lease.release(new Event("abort")))
-    await permits.holding("gpu", work)
+    await permits.holding("gpu", {limit: 100}, work)
     await permits.consume("gpu", null)
     assert.deepEqual(ignored(), [])
     for (const [want, mistake] of [
       [/consume ignores its options.*cost/, client => client.consume("gpu", 50)],
       [/consume ignores its options/, client => client.consume("gpu", new Map([["wait", 5]]))],
-      [/consume ignores extra/, client => client.consume("gpu", {}, 50)],
-      [/consume ignores the option cost/, client => client.consume("gpu", {cost: new Map([["tokens", 5]])})],
-      [/consume ignores the option releaseOn/, client => client.consume("gpu", {releaseOnDisconnect: true})],
+      [/consume ignores the function/, client => client.consume("gpu", {}, work)],
       [/acquire ignores its options/, client => client.acquire("gpu", work)],
       [/acquire ignores its options/, client => client.acquire("gpu", new AbortController().signal)],
       [/acquire ignores its options/, client => client.holding("gpu", 2, work)],
-      [/acquire ignores extra/, client => client.acquire("gpu", {}, work)],
-      [/acquire ignores the option also/, client => client.acquire("gpu", {also: 2})],
-      [/acquire ignores its own/, client => client.acquire("gpu", {also: {gpu: 2}})],
-      [/acquire ignores the option wait/, client => client.holding("gpu", {permits: "all_free", wait: 5}, work)],
-      [/acquire ignores the option supersede_holders/, client => client.acquire("gpu", {supersede_holders: true})],
-      [/holding ignores extra/, client => client.holding("gpu", {}, work, 2)],
-      [/release ignores extra/, client => client.holding("gpu", lease => lease.release({used: {tokens: 5}}))],
-      [/settle ignores its amounts/, client => client.holding("gpu", lease => lease.settle(new Map()))],
-      [/backoff ignores extra/, client => client.holding("gpu", lease => lease.backoff(0, "s"))],
-      [/watch ignores a callback/, client => client.watch("nodes", {onState: work})()],
+      [/acquire ignores the function/, client => client.acquire("gpu", {}, work)],
+      [/release ignores the function/, client => client.holding("gpu", lease => lease.release(work))],
+      [/close ignores the function/, client => client.close(work)],
     ]) {
       const client = new Permitd(url, {token})
       await mistake(client)
@@ -327,11 +331,19 @@ const cases = {
       assert.equal(got.length, 1, `${mistake} logged: ${got}`)
       assert.match(got[0], want)
     }
-    for (const options of [token, {tokn: token}]) {
-      new Permitd(url, options)
-      const got = ignored()
-      assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
-    }
+    new Permitd(url, token)
+    const got = ignored()
+    assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
+  },
+
+  async testTheOptionThatARefusalAdvisesTakesEffect() {
+    const options = {limit: 1, supersede: "deploy", wait: patience}
+    const refusal = await permits.acquire("gpu", {...options, supersedeHolder: true}).catch(error => error)
+    const [advised] = refusal.detail.split("known:")[1].match(/supersede\w+/)
+    const held = await permits.acquire("gpu", options)
+    held.signal.addEventListener("abort", () => held.release().catch(() => {}))
+    await permits.holding("gpu", {...options, [advised]: true}, () => {})
+    assert.equal(held.signal.reason.reason, "revoked")
   },
 
   async testAnOutageIsLoggedOnce() {

@@ -525,6 +525,39 @@ def test_a_used_client_can_be_pickled_and_a_dropped_one_closes_after_its_leases(
         time.sleep(0.02)
 
 
+def open_channels() -> float:
+    return float(re.findall(r"^permitd_websocket_connections (\S+)", get("/metrics"), re.MULTILINE)[0])
+
+
+def test_a_copy_that_is_kept_disconnects_once_it_holds_and_awaits_nothing() -> None:
+    """Dask makes a copy for each task, and keeps it as long as the task's result."""
+    holder, waiter, *finished = (pickle.loads(pickle.dumps(permits)) for _ in range(5))
+    permits.consume("other", limit=1)  # The original stays connected.
+    with holder.acquire("gpu", limit=1) as lease, ThreadPoolExecutor() as pool:
+        waiting = pool.submit(waiter.acquire, "gpu", wait=120)
+        await_equal("waiters", lambda: len(json.loads(get("/v1/semaphores/gpu/waiters"))["items"]), 1)
+        for copy in finished:
+            copy.acquire("other").release()
+        await_equal("connections", open_channels, 3)
+        lease.release()
+        waiting.result().release()
+    await_equal("connections", open_channels, 1)
+    finished[0].acquire("gpu").release()
+
+
+def test_a_copy_in_regular_use_stays_connected_between_its_calls() -> None:
+    copy, clock = pickle.loads(pickle.dumps(permits)), permitd._channel.now
+    copy.consume("gpu", limit=1)
+    await_equal("connections", open_channels, 0)
+    [channel] = copy._channels.values()
+    channel._last_used = clock() - 600  # The calls come every ten minutes.
+    copy.consume("gpu")
+    channel._last_used = clock() - 600
+    with mock.patch.object(permitd._connection.Connection, "tick") as tick:
+        await_equal("two ticks have passed", lambda: tick.call_count >= 2, True)
+    check.assertEqual(open_channels(), 1)
+
+
 def test_the_collector_may_release_in_any_thread_of_the_library():
     gc.disable()
     drop_in_a_cycle(stream(permits.acquire("gpu", limit=1)))
@@ -823,16 +856,14 @@ async def test_a_close_at_the_grant_undoes_it() -> None:
     permits.acquire("gpu", limit=1, key="job").release()
 
 
-def test_an_ignored_argument_is_logged_once() -> None:
+def test_a_wrong_argument_is_refused_and_a_needless_one_is_not_logged() -> None:
     check.assertRaises(TypeError, permits.consume, "gpu", 50)
     check.assertRaisesRegex(permitd.Problem, "costs", permits.consume, "gpu", costs=50)
+    shared = {"limit": 2, "wait": 5, "release_on_disconnect": True}
     with mock.patch("permitd._channel.warn") as warn:
-        for _ in range(2):
-            permits.acquire("gpu", limit=2, also={"gpu": 2}, call="mine", attempt=7).release()
-            permits.acquire("gpu", permits="all_free", wait=5).release()
-            permits.consume("gpu", release_on_disconnect=True)
-    ignored = [call.args[1].split(" is ignored")[0] for call in warn.call_args_list if " is ignored" in call.args[-1]]
-    check.assertEqual(ignored, ["call=", "attempt=", "an entry of also=", "wait=", "release_on_disconnect="])
+        permits.acquire("gpu", permits="all_free", **shared).release()
+        permits.consume("gpu", **shared)
+    check.assertEqual([call for call in warn.call_args_list if "ignored" in str(call)], [])
 
 
 def test_a_tick_skips_idle_leases():

@@ -2,6 +2,7 @@ import asyncio
 import contextlib
 import functools
 import operator
+import math
 import os
 import ssl
 import sys
@@ -202,6 +203,7 @@ class _BaseClient:
         the token. Raises ValueError for a malformed URL, token or header, OSError for a bad file."""
         self._servers = Servers(url, token, ssl, headers)
         self._closed = False
+        self._idle_max = math.inf
         self._reset_channels()
 
     def _reset_channels(self) -> None:
@@ -214,6 +216,7 @@ class _BaseClient:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
+        self._idle_max = 1.0  # Dask makes a copy for each task, and keeps it as long as the task's result.
         self._reset_channels()
 
     def _channel(self, loop: asyncio.AbstractEventLoop) -> Channel:
@@ -224,7 +227,7 @@ class _BaseClient:
             for old in list(self._channels):
                 if old[1].is_closed():
                     self._channels.pop(old, None)
-            self._channels.setdefault(key, Channel(servers, loop))
+            self._channels.setdefault(key, Channel(servers, loop, self._idle_max))
         return self._channels[key]
 
     def _ask(self, type: str, semaphore: str, request: Request) -> Asked:
