@@ -83,3 +83,19 @@ func TestThePythonHolderStopsItsWorkWhenItsValidityEnds(t *testing.T) {
 		t.Errorf("got %q, want it to end with %q, without a traceback", got, want)
 	}
 }
+
+// The holder must neither treat an OSError of its work as a failed connection, nor leave the lease to its grace.
+func TestThePythonHolderReleasesAfterAnException(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	r.save("../docs/channel.md", "hold.py", "await asyncio.sleep(1)", `raise OSError("disk full")`, `"30s"`, `"10m"`)
+
+	printed := r.mustRun(0, "! python hold.py 2>&1")
+
+	if !strings.Contains(printed, "OSError: disk full") {
+		t.Errorf("got %q, want the exception", printed)
+	}
+	if got := r.mustRun(0, "permitd ps | cut -f 2"); got != "" {
+		t.Errorf("after the exception, got %q, want no lease", got)
+	}
+}
