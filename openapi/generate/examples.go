@@ -25,6 +25,7 @@ var examples = map[string]string{
 	"pauseAllRequest":       `{"reason":"release freeze"}`,
 	"topUpRequest":          `{"budget":"requests","amount":50}`,
 	"question":              `{"config":"attribute tier\ngold 1\n* 4","attributes":{"tier":"silver"}}`,
+	"activateRequest":       `{"sha256":"HASH"}`,
 	"tokenRequest":          `{"name":"demo-page","semaphores":["demo"],"ttl":"10m"}`,
 	"fleetlockRequest":      `{"client_params":{"id":"machine-1","group":"demo"}}`,
 	"recoverRequest":        `{"without":["NODE"]}`,
@@ -46,14 +47,11 @@ func addExamples(doc *openapi3.T) error {
 				continue
 			}
 			body := op.RequestBody.Value.Content["application/json"]
-			switch request := path.Base(body.Schema.Ref); {
-			case op.OperationID == "put-policy": // Its schema is a string.
-				body.Example = `{"sha256":"HASH"}`
-			case examples[request] == "":
+			request := path.Base(body.Schema.Ref)
+			if examples[request] == "" {
 				return fmt.Errorf("%s has no example; add one to openapi/generate/examples.go", request)
-			default:
-				body.Example = json.RawMessage(examples[request])
 			}
+			body.Example = json.RawMessage(examples[request])
 		}
 	}
 	return nil

@@ -183,7 +183,7 @@ func completeV3(doc *openapi3.T) {
 				return p.Value.In == "path" && !strings.Contains(path, "{"+p.Value.Name+"}")
 			})
 			if op.RequestBody != nil {
-				completeBody(op)
+				completeBody(doc, op)
 			}
 			for code, response := range op.Responses.Map() {
 				completeResponse(code, response.Value)
@@ -192,11 +192,22 @@ func completeV3(doc *openapi3.T) {
 	}
 }
 
-// completeBody declares an uploaded module as binary, and any other request body as either JSON or a form.
-func completeBody(op *openapi3.Operation) {
+// completeBody declares the body of a policy as a module or the JSON that activates a version, and any other request
+// body as either JSON or a form.
+func completeBody(doc *openapi3.T, op *openapi3.Operation) {
 	body := op.RequestBody.Value
 	if module := body.Content["application/wasm"]; module != nil {
 		module.Schema = openapi3.NewSchemaRef("", openapi3.NewStringSchema().WithFormat("binary"))
+		body.Description = "A WebAssembly module of up to 8 MiB, or JSON that names a stored version."
+		version := openapi3.NewStringSchema()
+		version.Description = "The version to activate: at least the first 8 digits of its SHA-256."
+		activate := openapi3.NewObjectSchema().WithProperty("sha256", version).WithRequired([]string{"sha256"})
+		activate.Description = "A request to activate a stored version of a policy."
+		doc.Components.Schemas["activateRequest"] = activate.NewRef()
+		body.Content["application/json"].Schema = openapi3.NewSchemaRef("#/components/schemas/activateRequest", activate)
+		// The server tells the two bodies apart by their content. OpenAPI Generator takes the parameter's type from the
+		// first media type, so without this one its clients could send only JSON, and upload no module.
+		body.Content["*/*"] = openapi3.NewMediaType().WithSchema(openapi3.NewSchema())
 		return
 	}
 	schema := body.Content.Get("application/json")

@@ -89,11 +89,8 @@ func sendExample(t *testing.T, s *servertest.Replica, doc *openapi3.T, method, p
 	t.Helper()
 	op := doc.Paths.Value(path).GetOperation(method)
 	example := op.RequestBody.Value.Content["application/json"].Example
-	body, isText := example.(string)
-	if !isText {
-		text, _ := json.Marshal(example)
-		body = string(text)
-	}
+	text, _ := json.Marshal(example)
+	body := string(text)
 	if before, after, found := strings.Cut(body, "LEASE"); found {
 		body = before + s.MustAcquire("demo", "wait=0") + after
 	}

@@ -20,6 +20,7 @@ for (const operation of Object.values(spec.paths).flatMap(Object.values)) {
 	if (operation.deprecated) operation.tags = ["deprecated"]
 	// Only one type of body is offered, because Swagger UI would fill a form with invented values instead of the example.
 	const content = operation.requestBody?.content ?? {}
+	delete content["*/*"]
 	delete content[content["application/wasm"] ? "application/json" : "application/x-www-form-urlencoded"]
 	for (const [status, response] of Object.entries(operation.responses)) {
 		if (Number(status) >= 400) delete response.content // all errors have the same fields, which "default" shows once

@@ -60,6 +60,23 @@ func main() {
 	expect(status.InUse == 0, status)
 	err = json.Unmarshal([]byte(`{"id":"a","state":"released","weight":0,"of_a_later_release":1}`), new(api.Released))
 	expect(err == nil, err)
+	uploadAndRollBack(ctx, c)
+}
+
+// uploadAndRollBack sends both kinds of body that PutPolicy takes. A string is what the client of 0.19 took.
+func uploadAndRollBack(ctx context.Context, c *api.APIClient) {
+	put := func(body any) string {
+		return must(c.PoliciesAPI.PutPolicy(ctx, "trial").Body(body).Execute()).Versions[0].Sha256
+	}
+	read := func(name string) []byte {
+		module, err := os.ReadFile("../../../policies/guests/c/" + name)
+		expect(err == nil, err)
+		return module
+	}
+	first := put(read("starter.wasm"))
+	second := put(string(read("size.wasm")))
+	restored := put(api.NewActivateRequest(first))
+	expect(second != first && restored == first, restored)
 }
 
 func must[T any](v T, _ *http.Response, err error) T {
