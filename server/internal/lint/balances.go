@@ -23,21 +23,29 @@ func Emptied(name string, template bool) string {
 
 // Forgotten returns the warnings for a change of a semaphore or template that forgets what was spent of its budgets.
 // before and after are definitions, in the server's type or the client's, and after is nil for a deletion. balances has
-// the result of WithoutTopUps for the budgets that all tenants share, before the change. It is nil if they are unknown.
+// the known results of WithoutTopUps before the change. Its keys are BUDGET, and TENANT:BUDGET for a tenant's own.
 func Forgotten(name string, before, after any, balances map[string]int64) (warnings []string) {
 	old, next := toDefinition(before), toDefinition(after)
-	compare := func(owner string, had, has budgets, balances map[string]int64, why string) {
+	compare := func(tenant string, had, has budgets, why string) {
 		for id, b := range had {
+			owner, key := name, id
+			if tenant != "" {
+				owner, key = "a tenant of "+name, tenant+":"+id
+			}
 			used := "may have used some"
-			if left, known := balances[id]; known {
+			left, known := balances[key]
+			if known {
 				used = fmt.Sprint("has used ", b.capacity()-left)
+			}
+			if known && tenant != "" { // Only few balances are known, so this bounds the number of warnings.
+				owner = fmt.Sprintf("the tenant %s of %s", tenant, name)
 			}
 			if now, stays := has[id]; stays && now.kind() != b.kind() {
 				warnings = append(warnings, fmt.Sprintf(
 					"the budget %s of %s changes between a rate and a quota, and starts with its old balance; "+
 						"to fill it, see /docs/stepping-in#refilling-a-budget",
 					id, owner))
-			} else if !stays && balances[id] < b.capacity() { // An unknown balance reads as 0, and so gets the warning.
+			} else if !stays && left < b.capacity() { // An unknown balance reads as 0, and so gets the warning.
 				warnings = append(warnings,
 					fmt.Sprintf("%s %s of the %s %s; that is forgotten, because %s", owner, used, b.kind(), id, why))
 			}
@@ -47,13 +55,17 @@ func Forgotten(name string, before, after any, balances map[string]int64) (warni
 	if after == nil {
 		removed = name + " is deleted"
 	}
-	compare(name, old.Budgets, next.Budgets, balances, removed)
+	compare("", old.Budgets, next.Budgets, removed)
 	oldAndNewShares := slices.AppendSeq(slices.Collect(maps.Keys(old.ShareBudgets)), maps.Keys(next.ShareBudgets))
 	for _, share := range oldAndNewShares {
-		if next.ShareBy != "" && next.ShareBy != old.ShareBy {
-			compare("a tenant of "+name, old.budgetsOf(share), nil, nil, "share_by changes")
-		} else {
-			compare("a tenant of "+name, old.budgetsOf(share), next.budgetsOf(share), nil, removed)
+		_, hadOwn := old.ShareBudgets[share]
+		switch {
+		case next.ShareBy != "" && next.ShareBy != old.ShareBy:
+			compare(share, old.budgetsOf(share), nil, "share_by changes")
+		case !hadOwn:
+			compare(share, old.budgetsOf(share), next.budgetsOf(share), "its own budgets replace all those of *")
+		default:
+			compare(share, old.budgetsOf(share), next.budgetsOf(share), removed)
 		}
 	}
 	slices.Sort(warnings)

@@ -42,8 +42,29 @@ func notInherited(name string, old, next *definition) (warnings []string) {
 		}
 		if tenants.Shown != nil {
 			const text = "the %s %s of * does not limit the tenant %s of %s, whose own budgets replace all those of *; " +
-				"add it there if you want it"
+				"if you add it there, it starts full"
 			warnings = append(warnings, fmt.Sprintf(text, next.ShareBudgets["*"][id].kind(), id, tenants, name))
+		}
+	}
+	return warnings
+}
+
+// ZonesNotInherited returns the warnings for a tenant's new quota without a zone, if that of "*" has one. before and
+// after are definitions, in the server's type or the client's.
+func ZonesNotInherited(name string, before, after any) (warnings []string) {
+	old, next := toDefinition(before), toDefinition(after)
+	for _, id := range slices.Sorted(maps.Keys(next.ShareBudgets["*"])) {
+		var tenants Names
+		for _, tenant := range slices.Sorted(maps.Keys(next.ShareBudgets)) {
+			own := next.ShareBudgets[tenant][id]
+			if own.Quota > 0 && own.Zone == "" && old.ShareBudgets[tenant][id].Quota == 0 {
+				tenants.Shown = append(tenants.Shown, tenant)
+			}
+		}
+		if zone := next.ShareBudgets["*"][id].Zone; zone != "" && zone != "UTC" && tenants.Shown != nil {
+			const text = "the quota %s of the tenant %s of %s resets in UTC, because it does not inherit the zone of *; " +
+				"to keep that calendar, give it the zone %s too"
+			warnings = append(warnings, fmt.Sprintf(text, id, tenants, name, zone))
 		}
 	}
 	return warnings

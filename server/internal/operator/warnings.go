@@ -36,7 +36,13 @@ func warningsOf(
 	}
 	status := api.LimitsStatusOf(before)
 	left := lint.WithoutTopUps(status.Balances, status.TopUps)
+	for _, share := range status.Shares {
+		for budget, balance := range lint.WithoutTopUps(share.Balances, share.TopUps) {
+			left[share.Name+":"+budget] = balance
+		}
+	}
 	warnings = append(warnings, lint.Forgotten(after.Name, old, next, left)...)
+	warnings = append(warnings, lint.ZonesNotInherited(after.Name, old, next)...)
 	warnings = append(warnings, lint.Lifted(after.Name, old, next)...)
 	if !given.AskedToUnbind() {
 		warnings = append(warnings, lint.Unbound(after.Name, old, next)...)

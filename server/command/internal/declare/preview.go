@@ -48,6 +48,7 @@ func (im *Importer) preview(
 		for _, old := range e.replaces {
 			// Warn if the change forgets what was spent of a budget. In a real import, the server gives this warning.
 			im.warnAll(lint.Forgotten(e.name, old, e.merged, nil /* balances */))
+			im.warnAll(lint.ZonesNotInherited(e.name, old, e.merged))
 		}
 		if e.section == sectionTemplates && e.before.ObserveOnly && !e.merged.ObserveOnly {
 			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true /* mayRead */))
