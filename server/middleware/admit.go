@@ -47,7 +47,8 @@ func (l *Limiter) admit(s *requestState) (err error) {
 		// Unless the waiting requests are in permitd's queue, they have piled up because permitd does not answer.
 		// Forward auth must not report that as a rate limit.
 		if s.consumes && !l.queueing.Load() {
-			return fmt.Errorf("%w: as many requests as --max-waiting allows have no answer yet", client.ErrUnavailable)
+			return fmt.Errorf("%w: as many requests as --max-waiting (MaxWaiting in the middleware) allows have no "+
+				"answer yet", client.ErrUnavailable)
 		}
 		return fmt.Errorf("%w: the proxy's --max-waiting (MaxWaiting in the middleware) is reached",
 			client.ErrOverloaded)

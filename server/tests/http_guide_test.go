@@ -50,7 +50,7 @@ func TestAWrongGuessOverRESTLeadsToTheRightCall(t *testing.T) {
 		{acquire + "?async=true", "", 400, "to poll, send stay and a key"},
 		{"DELETE " + db + "/policy/builtin:size", "", 404, `{"policy":{"name":NAME,"step":"remove"}} unbinds it`},
 		{acquire, "ttl=30ms", 400, "at least 1s, not 30ms"},
-		{acquire, "ttl=30h", 400, "--ttl-max"},
+		{acquire, "ttl=30h", 400, "the ttl_max of db; ask for less"},
 		{"POST " + db + "/consume", "count=1", 400, "(known: permits, wait, ttl, "},
 		{"POST /v1/acquire", "semaphore=db", 400, acquireRoute},
 		{"POST /v1/acquire", "", 400, acquireRoute},
@@ -70,7 +70,7 @@ func TestAnErrorGivesNoAdviceThatMisleads(t *testing.T) {
 	t.Parallel()
 	s := servertest.Serve(t)
 
-	assert.Lacks(t, s.ExpectStatus(400, "POST", db+"/acquire", "limit=1&ttl=30ms"), "ttl-max")
+	assert.Lacks(t, s.ExpectStatus(400, "POST", db+"/acquire", "limit=1&ttl=30ms"), "ttl_max")
 	assert.Lacks(t, s.ExpectStatus(400, "POST", db+"/acquire", "owner=me"), "ticket", "create")
 	assert.Lacks(t, s.ExpectStatus(400, "PUT", db, "size=1"), "priority_step")
 	assert.Lacks(t, s.ExpectStatus(400, "PUT", db, `{"policy":{"id":"a"}}`), "mode")

@@ -195,7 +195,7 @@ func TestRequestsThatCannotBeServedAreRefusedWithTheirKind(t *testing.T) {
 		{400, "POST", acquire, "permits=9223372036854775807", "bad_request", "permits"},
 		{400, "POST", acquire, "ttl=5", "bad_request", `such as "25s"`},
 		{400, "POST", acquire, "ttl=999ms", "bad_request", "ttl"},
-		{400, "POST", acquire, "ttl=2h", "bad_request", "the --ttl-max of db"},
+		{400, "POST", acquire, "ttl=2h", "bad_request", "the ttl_max of db"},
 		{400, "POST", acquire, "wait=11m", "bad_request", "wait may be up to 10m"},
 		{400, "POST", acquire, "wait=1h", "bad_request", "with stay and a key"},
 		{400, "POST", acquire, "priority=101", "bad_request", "priority"},

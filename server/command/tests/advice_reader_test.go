@@ -27,7 +27,7 @@ var (
 	// bareCommand matches a command that has no arguments to paste, such as "move" or "template put".
 	bareCommand = regexp.MustCompile(`^(template )?(serve|move|restore|put|edit|resize|resume|refill)$`)
 
-	placeholders = strings.NewReplacer("{name}", "db", "NAME", "db")
+	placeholders = strings.NewReplacer("{name}", "db", "NAME POLICY", "db trial", "NAME", "db")
 	shellWord    = regexp.MustCompile(`'[^']*'|\S+`)
 )
 

@@ -118,6 +118,22 @@ var adviceCases = []adviceCase{
 		changes: "db policy",
 	},
 	{
+		name: "an edit that names a policy which the list lacks",
+		setup: []string{
+			createDB, bindSize, putTrial, "policy bind db builtin:weights --config 'attribute tier' --add",
+		},
+		provoke: "edit db --policy trial",
+		changes: "db policy",
+	},
+	{
+		name:    "a binding that has replaced another policy",
+		setup:   []string{createDB, putTrial, "policy bind db trial"},
+		provoke: `PATCH /v1/semaphores/db {"policy":{"name":"builtin:size","config":"bytes 10"}}`,
+		says:    "to keep several policies",
+		solved:  "policy bind db trial --keep-settings",
+		changes: "db policy",
+	},
+	{
 		name:    "a guessed route for a rate",
 		setup:   []string{createDB, bindSize},
 		provoke: "PUT /v1/semaphores/db/rate",
@@ -129,6 +145,14 @@ var adviceCases = []adviceCase{
 		setup:   []string{createDB, bindSize},
 		provoke: `PATCH /v1/semaphores/db {"rate":"10/s"}`,
 		solved:  "refill db requests",
+		changes: "db balance, db budgets",
+	},
+	{
+		name:    "removing the limit of a semaphore without a budget",
+		setup:   []string{createDB},
+		provoke: "resize db none",
+		says:    "needs a rate or another budget\n",
+		byHand:  []string{"edit db --rate 1/300d"},
 		changes: "db balance, db budgets",
 	},
 	{
@@ -384,7 +408,7 @@ func TestFollowingARefusalNeverGetsAroundTheLimit(t *testing.T) {
 		"another limit": {
 			"acquire db --limit 1 --ttl 1h", "acquire db --limit 2", "all callers must name the same limit", "",
 		},
-		"a long TTL": {createDB, "acquire db --ttl 2h", "the --ttl-max of db", ""},
+		"a long TTL": {createDB, "acquire db --ttl 2h", "the ttl_max of db; ask for less", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("PERMITD_URL", serveInMemory(t))
@@ -560,4 +584,29 @@ func serveAfterALoss(t *testing.T) string {
 	dir := filepath.Join(t.TempDir(), "data")
 	expectRun(t, 0, "restored", mustRun(t, "backup", "-", "--url", old), "restore", "-", "--data", dir, "--wait", "0s")
 	return serve(t, "--data", dir)
+}
+
+// The tenant acme gets a higher daily quota, but no monthly one and no zone. The manual's command has both.
+func TestRaisingOneTenantsQuotaSaysWhatWasForgottenAndThatTheZoneIsLost(t *testing.T) {
+	t.Parallel()
+	url := serveInMemory(t)
+	const zone = ",zone=Asia/Tokyo"
+	mustRunAll(t, url,
+		"create sms --share-by tenant --share-quota *:calls=100/day"+zone+" --share-budget *:long=2000/300d,counts=calls",
+		"consume sms --cost calls=70"+asAcme, "consume sms --cost calls=70"+asBeta)
+
+	partial := runLine(t, url, "edit sms --share-quota acme:calls=500/day")
+	repeated := runLine(t, url, "edit sms --share-quota acme:calls=600/day")
+	whole := runLine(t, url,
+		"edit sms --share-quota beta:calls=500/day"+zone+" --share-budget beta:long=2000/300d,counts=calls")
+
+	for _, want := range []string{
+		"the tenant acme of sms has used 70 of the budget long; that is forgotten, because its own budgets replace",
+		"the quota calls of the tenant acme of sms resets in UTC", "give it the zone Asia/Tokyo",
+	} {
+		partial.expectStderr(t, "an entry that lacks a budget and the zone", 0, want)
+	}
+	expectEqual(t, "the warnings of a later edit", repeated.stderr, "")
+	expectEqual(t, "the warnings of a whole entry", whole.stderr, "")
+	expectContains(t, "the balances of beta", mustRun(t, "balances", "sms", "beta", "--url", url), "long=1930")
 }

@@ -75,12 +75,13 @@ var advisedChanges = map[string]string{
 	"server/command/internal/servecmd/restore.go":          "backup, import, refill",
 	"server/command/internal/servecmd/store_directory.go":  "restore",
 	"server/internal/api/guide.go":                         "create",
-	"server/internal/api/policy_list.go":                   "import, policy bind",
+	"server/internal/api/policy_list.go":                   "policy bind",
 	"server/internal/api/problems.go":                      "token new",
 	"server/internal/api/refusals.go":                      "policy bind, policy shadow",
 	"server/internal/lint/balances.go":                     "refill, template refill",
 	"server/internal/lint/edits.go":                        "resize, revoke",
 	"server/internal/lint/lint.go":                         "delete, edit, proxy, resize, template put",
+	"server/internal/lint/policies.go":                     "policy bind",
 	"server/internal/lint/templates.go":                    "edit, pause, resize",
 	"server/internal/lint/trials.go":                       "edit",
 	"server/internal/operator/changes.go":                  "upgrade finish",
@@ -99,7 +100,7 @@ func TestEachCommandInAMessageExistsAndChangesSomethingOnlyIfItIsListed(t *testi
 	t.Parallel()
 	root := tree.New("test")
 	changing := map[string]string{}
-	for file, messages := range readMessages(t) {
+	for file, messages := range readMessages(t, "permitd ") {
 		var named []string
 		lines := mentionStart.ReplaceAllString(strings.Join(messages, "\n"), "\n$0")
 		for _, match := range mention.FindAllStringSubmatch(lines, -1) {
@@ -151,8 +152,9 @@ func resolveMention(t *testing.T, root *cobra.Command, file, text string, inBack
 	return command
 }
 
-// readMessages returns the alert rules, and the texts in the program's source, by file. It leaves out permitd why.
-func readMessages(t *testing.T) map[string][]string {
+// readMessages returns the alert rules, and the texts in the program's source that contain part, by file. It leaves out
+// permitd why.
+func readMessages(t *testing.T, part string) map[string][]string {
 	const alerts = "deploy/prometheus/permitd.rules.yml"
 	root := os.DirFS("../../..")
 	messages := map[string][]string{alerts: {readFile(t, "../../../"+alerts)}}
@@ -166,7 +168,7 @@ func readMessages(t *testing.T) map[string][]string {
 			testenv.NoError(t, err)
 			ast.Inspect(source, func(n ast.Node) bool {
 				text := textIn(n)
-				if strings.Contains(text, "permitd ") {
+				if strings.Contains(text, part) {
 					messages[file] = append(messages[file], text)
 					return false
 				}

@@ -117,7 +117,7 @@ func (q *AcquireRequest) BuildAcquire(
 	case q.Permits.bySemaphore == nil:
 		return a, BadRequest("permits", "no semaphore is named: put it in the path, as in "+
 			"POST /v1/semaphores/{name}/acquire, or on the lease channel in the field semaphore; "+
-			`for several, permits must name the semaphores: {"gpu":2,"licence":1}`)
+			`for several, permits must name the semaphores, which needs JSON: {"permits":{"gpu":2,"licence":1}}`)
 	default:
 		for _, semaphore := range slices.Sorted(maps.Keys(q.Permits.bySemaphore)) {
 			a.Wants = append(a.Wants, engine.Want{Semaphore: semaphore, Permits: q.Permits.bySemaphore[semaphore]})
@@ -131,8 +131,8 @@ func (q *AcquireRequest) BuildAcquire(
 	if q.Wait != nil && !a.AllFree {
 		a.Wait = time.Duration(*q.Wait)
 		if a.Wait > longestWait {
-			return a, BadRequest("wait", "wait may be up to %s; to wait longer, repeat an acquire with stay and a key: "+
-				"see /docs/polling", Duration(longestWait))
+			return a, BadRequest("wait", "wait may be up to %s; to wait longer, ask again. "+
+				"An acquire keeps its turn with stay and a key: see /docs/polling", Duration(longestWait))
 		}
 	}
 	var err error

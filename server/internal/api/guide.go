@@ -119,10 +119,11 @@ func WithAdvice(r *http.Request, err error) error {
 		}
 	}
 	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
-		if path.Base(r.Pattern) == "consume" {
+		route := path.Base(r.Pattern)
+		if route == "consume" {
 			return WithRateAdvice(e)
 		}
-		if r.Method == http.MethodPatch { // The engine's advice, to name a limit, helps only an acquire.
+		if route != "acquire" && route != "hold" { // The engine advises naming a limit, which no other route takes.
 			advised := *e
 			advised.Detail = fmt.Sprintf("there is no semaphore %s; `permitd create` or %s", e.Semaphore, HowToCreate)
 			return &advised

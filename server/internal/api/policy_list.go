@@ -131,8 +131,9 @@ func (d *Definition) patchStep(patch []byte, given *Binding) error {
 	case at < 0 && given.Step == stepRemove:
 		return BadRequest("policy.name", "%.200s is not among the policies (%s)", given.Name, policyNames(before))
 	case at < 0 && given.Step == stepSame:
-		return BadRequest("policy.name", "%.200s is not among the policies (%s): add it with --add, which is "+
-			"policy.step last, or replace the whole list with `permitd import`", given.Name, policyNames(before))
+		return BadRequest("policy.name", "%.200s is not among the policies (%s): add it with "+
+			"`permitd policy bind NAME POLICY --add`, which is policy.step last, or import a whole new list",
+			given.Name, policyNames(before))
 	case at >= 0 && slices.ContainsFunc(steps[at+1:], isNamed):
 		return BadRequest("policy.name", "the list has %s more than once: send the whole list, or import it", given.Name)
 	}
@@ -147,8 +148,8 @@ func (d *Definition) patchStep(patch []byte, given *Binding) error {
 	step := d.Policy.toEngine()
 	switch {
 	case adds && at >= 0 && step != steps[at]: // Adding the same step again is harmless, so a script can be repeated.
-		return BadRequest("policy.name", "%s is bound already, with other settings: change them without --add, "+
-			"which is policy.step same, or import a list that has it twice", step.Name)
+		return BadRequest("policy.name", "%s is bound already, with other settings: change them with "+
+			"`permitd policy bind NAME POLICY`, which is policy.step same, or import a list that has it twice", step.Name)
 	case given.Step == stepRemove:
 		steps = slices.Delete(steps, at, at+1)
 		d.unbinds = true

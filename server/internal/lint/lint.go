@@ -223,6 +223,12 @@ func (d *definition) all(yield func(string, budget) bool) {
 	}
 }
 
+// Costs returns the sorted names that the budgets of a definition count, in the server's type or the client's.
+func Costs(value any) []string {
+	d := toDefinition(value)
+	return d.costs()
+}
+
 // costs returns the names that the budgets count, sorted.
 func (d *definition) costs() (costs []string) {
 	for name, b := range d.all {

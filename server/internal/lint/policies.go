@@ -109,7 +109,7 @@ func Unbound(name string, before, after any) []string {
 	text := name + " no longer asks " + strings.Join(slices.Compact(dropped), " or ")
 	replacedByAnother := len(next) == 1 && remaining[next[0].Name] == 1
 	if replacedByAnother {
-		text += "; to keep several policies, bind with --add, or write a list"
+		text += "; to keep several policies, add each with `permitd policy bind NAME POLICY --add`, or write a list"
 	}
 	return []string{text}
 }

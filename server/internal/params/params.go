@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"unicode"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -86,7 +87,9 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	if key != "" && o.fields["key"] != noField {
 		query.Add("key", key)
 	}
-	o.addForm(query)
+	if err := o.addForm(query); err != nil {
+		return nil, err
+	}
 	switch {
 	case isJSON && !jsontext.Value(body).IsValid(skipDuplicateCheck):
 		// The decoder will say what is wrong. Joined with the query, the body might look complete.
@@ -104,7 +107,9 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 		if err != nil {
 			return nil, badRequest("", "the body is neither a JSON object nor a form")
 		}
-		o.addForm(form)
+		if err := o.addForm(form); err != nil {
+			return nil, err
+		}
 	}
 	if o.err != nil {
 		return nil, badRequest("", "the parameters are not valid UTF-8")
@@ -180,13 +185,28 @@ func (o *object) addMembers(other []byte) {
 var formObjects = map[string]struct {
 	field  string
 	values reflect.Kind
+	// expected says how to write the field.
+	expected string
 }{
-	"attr": {"attributes", reflect.String}, "cost": {"cost", reflect.Int64}, "used": {"used", reflect.Int64},
-	"share_overrides": {"share_overrides", reflect.Int},
+	"attr":            {"attributes", reflect.String, "a text for each attribute, as in attr.tenant=acme"},
+	"cost":            {"cost", reflect.Int64, "an integer for each budget, as in cost.tokens=12000"},
+	"used":            {"used", reflect.Int64, "an integer for each budget, as in used.tokens=12000"},
+	"share_overrides": {"share_overrides", reflect.Int, "an integer for each tenant, as in share_overrides.acme=3"},
+}
+
+// malformedObject returns the error for a field that is an object, and that a form has written wrongly. The errors of
+// the JSON decoder would advise a syntax that a form lacks.
+func malformedObject(field string) error {
+	for _, f := range formObjects {
+		if f.field == field {
+			return badRequest(field, "in a form or a query, %s must be %s", field, f.expected)
+		}
+	}
+	return badRequest(field, `%s does not fit into a form or a query; send a JSON body, {"%[1]s":{…}}`, field)
 }
 
 // addForm adds the pairs of a form.
-func (o *object) addForm(form url.Values) {
+func (o *object) addForm(form url.Values) error {
 	inner := map[string]*object{}
 	for _, name := range slices.Sorted(maps.Keys(form)) {
 		into := o
@@ -200,10 +220,15 @@ func (o *object) addForm(form url.Values) {
 			into = inner[f.field]
 			key = rest
 			kind = f.values
+		} else if field, _, _ := strings.Cut(prefix, "["); o.fields[field] == reflect.Map {
+			return malformedObject(field) // Examples are cost=5, cost[tokens]=5 and attributes.tenant=acme.
 		}
 		for _, text := range form[name] {
 			into.addName(key)
 			into.addText(kind, text)
+			if into != o && kind != reflect.String && !unicode.IsDigit(rune(into.text[len(into.text)-1])) {
+				return malformedObject(formObjects[prefix].field) // The value has not become an integer.
+			}
 		}
 	}
 	for field, members := range inner {
@@ -211,6 +236,7 @@ func (o *object) addForm(form url.Values) {
 		o.text = append(append(o.text, members.text...), '}')
 		o.err = cmp.Or(o.err, members.err)
 	}
+	return nil
 }
 
 // addText adds a value of a form, converted to JSON for a field of this kind.

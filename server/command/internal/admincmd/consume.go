@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 
 	"github.com/spf13/cobra"
 
@@ -26,8 +27,8 @@ func NewConsume() *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			semaphore, err := cli.ReadWants(args, &request)
-			if err != nil {
-				return err
+			if err != nil { // The error advises a number of permits, which no budget is charged.
+				return errors.New("expected only names; to pay an amount, write --cost BUDGET=AMOUNT")
 			}
 			request.Attributes, err = cli.ReadAttributes(attributes)
 			if err != nil {

@@ -107,7 +107,7 @@ func (f definitionFields) entrySetter(field string, read func(string) (any, erro
 			return fmt.Errorf("write NAME=VALUE: put a name and an equals sign before %q", pair)
 		}
 		if _, twice := entries[key]; twice {
-			return errors.New("write NAME=VALUE, and each name once")
+			return fmt.Errorf("%s is set twice; set each name once", key)
 		}
 		entries[key] = nil
 		if text != "" {
@@ -187,22 +187,25 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	add("quota", f.entrySetter("budgets", readQuota),
 		"`NAME=N/PERIOD` is a quota that resets each hour, day or month: "+
 			"daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]")
-	add("share-budget", f.shareEntrySetter(readBudget),
+	add("share-budget", f.shareEntrySetter(readBudget, "tokens=200k/1m"),
 		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others")
-	add("share-quota", f.shareEntrySetter(readQuota),
+	add("share-quota", f.shareEntrySetter(readQuota, "daily=5M/day"),
 		"`TENANT:NAME=N/PERIOD` is the same for --quota")
 }
 
-// shareEntrySetter is entrySetter for TENANT:NAME=VALUE.
-func (f definitionFields) shareEntrySetter(read func(string) (any, error)) func(string) error {
+// shareEntrySetter is entrySetter for TENANT:NAME=VALUE. example is a NAME=VALUE that read accepts.
+func (f definitionFields) shareEntrySetter(read func(string) (any, error), example string) func(string) error {
 	return func(text string) error {
 		at := strings.LastIndexByte(text, ':')
 		if at < 0 {
-			return errors.New("write TENANT:NAME=VALUE, such as '*:tokens=200k/1m'")
+			return fmt.Errorf("write TENANT:NAME=VALUE, such as '*:%s'", example)
 		}
 		tenant, pair := text[:at], text[at+1:]
 		setBudget := f.object("share_budgets").entrySetter(tenant, read)
-		return setBudget(pair)
+		if err := setBudget(pair); err != nil {
+			return fmt.Errorf("after %q, %w", tenant+":", err)
+		}
+		return nil
 	}
 }
 

@@ -1,10 +1,12 @@
 package admincmd
 
 import (
+	"errors"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -27,7 +29,13 @@ func NewResize() *cobra.Command {
 		Use:   "resize NAME LIMIT",
 		Short: "Change the limit, to a number or by +N or -N",
 		Args:  cobra.ExactArgs(2),
-		RunE:  func(cmd *cobra.Command, args []string) error { return callPatch(r, cmd, args[0], fields(args)) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			err := callPatch(r, cmd, args[0], fields(args))
+			if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "limit" && args[1] == "none" {
+				p.Detail = "the LIMIT none needs a rate or another budget" // The server's advice is for the limit 0.
+			}
+			return err
+		},
 	}
 	r.AddOutputFlags(cmd)
 	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: " +

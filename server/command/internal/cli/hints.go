@@ -118,7 +118,7 @@ func connectionFailure(err error) string {
 	return err.Error()
 }
 
-// lookUpTimeout bounds a read that only improves the advice of an error.
+// lookUpTimeout bounds the reads that only improve the advice of an error.
 const lookUpTimeout = 2 * time.Second
 
 // ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. The likely spelling comes
@@ -129,7 +129,13 @@ func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Clien
 		return
 	}
 	p.Detail = "there is no semaphore " + p.Semaphore
-	if meant := cmp.Or(similarName(ctx, c, p.Semaphore), likelyArguments(p.Semaphore, cmd.Flags().Args())); meant != "" {
+	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
+	defer cancel()
+	meant := likelyArguments(p.Semaphore, cmd.Flags().Args())
+	if cmd.Name() == "consume" {
+		meant = cmp.Or(likelyCost(ctx, c, p.Semaphore, cmd.Flags().Args()), meant)
+	}
+	if meant = cmp.Or(similarName(ctx, c, p.Semaphore), meant); meant != "" {
 		p.Detail += "\ndid you mean " + meant + "?"
 	}
 	needs := "--limit, its number of permits"
@@ -153,7 +159,7 @@ func likelyArguments(name string, args []string) string {
 	args = append([]string{"NAME"}, args...) // A number is meant for the argument before it, if there is one.
 	switch at := slices.Index(args, name); {
 	case listSeparator.MatchString(name):
-		return strings.TrimSpace(listSeparator.ReplaceAllString(name, " "))
+		return strings.TrimSpace(listSeparator.ReplaceAllString(argumentOf(name, args), " "))
 	case nameWithCount.MatchString(name):
 		return nameWithCount.ReplaceAllString(name, "$1=$2")
 	case numberErr == nil && at > 0 && !strings.Contains(args[at-1], "="):
@@ -162,10 +168,42 @@ func likelyArguments(name string, args []string) string {
 	return ""
 }
 
+// argumentOf returns the argument NAME=PERMITS for a name, or the name if it has no such argument.
+func argumentOf(name string, args []string) string {
+	if at := slices.IndexFunc(args, func(arg string) bool { return strings.HasPrefix(arg, name+"=") }); at >= 0 {
+		return args[at]
+	}
+	return name
+}
+
+// likelyCost returns how to write a name among the args of consume that looks like an amount to pay, or "". Examples
+// are "sms 500", "sms:500" and "llm tokens=500". Written as permits, the amount would not be charged.
+func likelyCost(ctx context.Context, c *client.Client, name string, args []string) string {
+	amount := argumentOf(name, args)
+	names := slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return arg == amount })
+	if part := nameWithCount.FindStringSubmatch(name); part != nil {
+		names, amount = append(names, part[1]), part[2]
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	s, _ := c.Semaphore(ctx, names[len(names)-1]) // If this fails, the advice has a placeholder for the budget.
+	costs := lint.Costs(s.Definition)
+	flag := strings.Join(names, " ") + " --cost "
+	_, amountErr := parse.Amount(amount)
+	switch {
+	case amount != name && slices.Contains(costs, name):
+		return flag + amount
+	case amountErr != nil:
+		return ""
+	case len(costs) == 1:
+		return flag + costs[0] + "=" + amount
+	}
+	return flag + "BUDGET=" + amount
+}
+
 // similarName returns an existing name that nearly matches name, or "".
 func similarName(ctx context.Context, c *client.Client, name string) string {
-	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
-	defer cancel()
 	// No list has the unused names of a template.
 	if s, err := c.Semaphore(ctx, strings.ToLower(name)); err == nil && s.Name != name {
 		return cmdline.Quote(s.Name)

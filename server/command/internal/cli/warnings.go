@@ -162,17 +162,29 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 		case HasKey(args[:i], name) && consumes:
 			Warn(cmd, "%s is named twice, but pays once; to pay more, use --cost", name)
 		case HasKey(args[:i], name):
-			Warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=2", name)
+			Warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=%d", name, permitsOf(args, name))
 		case isAmount && consumes:
 			Warn(cmd, "%s is treated as a semaphore's name; to pay that much, write --cost BUDGET=%[1]s", arg)
 		case isAmount:
-			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s", arg, args[i-1])
+			previous, _, _ := strings.Cut(args[i-1], "=")
+			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s", arg, previous)
 		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
 			Warn(cmd, "%q is the literal name of one semaphore", name)
 		case permits == "all_free" && wait > 0 && cmd.Flags().Changed("wait"):
 			Warn(cmd, "--wait is ignored: all_free does not wait")
 		}
 	}
+}
+
+// permitsOf returns the sum of the permits that the arguments NAME[=PERMITS]... want of one semaphore.
+func permitsOf(args []string, semaphore string) (sum int) {
+	for _, arg := range args {
+		if name, permits, _ := strings.Cut(arg, "="); name == semaphore {
+			n, _ := parse.Int(permits)
+			sum += max(n, 1)
+		}
+	}
+	return sum
 }
 
 // HasKey reports whether a list of KEY or KEY=VALUE has the key.

@@ -1,0 +1,129 @@
+package tests
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/server/command/internal/tree"
+)
+
+// These tests follow advice that is no whole command: an argument, a flag, or a field of a form.
+
+// This test is not parallel, because a pasted command finds its server through PERMITD_URL.
+func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
+	const (
+		meant   = `did you mean (.+)\?`
+		written = `write (\S+)`
+		asIn    = `as in (\S+)`
+		consume = "POST /v1/semaphores/llm/consume"
+		acquire = "POST /v1/semaphores/gpu/acquire"
+	)
+	for _, c := range []struct {
+		// The first group of advice replaces the _ in follow. Afterwards, the output of check has want.
+		mistake, advice, follow, check, want string
+	}{
+		{"consume sms 500", meant, "consume _", "get sms --json", `"messages":99500`},
+		{"consume 500 sms", meant, "consume _", "get sms --json", `"messages":99500`},
+		{"consume sms 5k", meant, "consume _", "get sms --json", `"messages":95000`},
+		{"consume sms:500", meant, "consume _", "get sms --json", `"messages":99500`},
+		{"consume sms messages=500", meant, "consume _", "get sms --json", `"messages":99500`},
+		{"consume db,sms", meant, "consume _", "get sms --json", `"messages":99999`},
+		{"consume llm 500", `mean llm --cost BUDGET(=500)`, "consume llm --cost tokens_", "get llm --json", `:99500`},
+		{"consume llm=12k", `write (--cost) BUDGET=`, "consume llm _ tokens=12k", "get llm --json", `"tokens":88000`},
+		{"acquire gpu 3", meant, "acquire _", "get gpu --json", `"in_use":3`},
+		{"acquire gpu=1 3", written, "acquire _", "get gpu --json", `"in_use":3`},
+		{"acquire db=2,gpu=3", meant, "acquire _", "get gpu --json", `"in_use":3`},
+		{"acquire gpu=2 gpu=3 absent", written, "acquire _", "get gpu --json", `"in_use":5`},
+		{"edit llm --share-quota 5/day", `such as (\S+)`, "edit llm --share-quota _", "get llm --json", `"per":"day"`},
+		{
+			"edit llm --share-quota acme:daily=5", `after "acme:", .* such as (\S+)`, "edit llm --share-quota acme:_",
+			"get llm --json", `"per":"day"`,
+		},
+		{consume + " cost=5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
+		{consume + "?cost=5", asIn, consume + "?_", "get llm --json", `"tokens":88000`},
+		{consume + " cost[tokens]=5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
+		{consume + " cost.tokens=1.5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
+		{consume + ` {"cost":5}`, `such as (\S+),`, consume + ` {"cost":_}`, "get llm --json", `"tokens":88000`},
+		{"POST /v1/semaphores/llm/acquire attributes=acme", asIn, "POST /v1/semaphores/llm/acquire _", "get llm", "acme"},
+		{acquire + " attributes.tenant=acme", asIn, acquire + " _", "get gpu --json", `"in_use":1`},
+		{"PATCH /v1/semaphores/llm share_overrides=3", asIn, "PATCH /v1/semaphores/llm _", "get llm --json", `"acme":3`},
+		{
+			"PATCH /v1/semaphores/gpu budgets.requests.rate=1/s", `a JSON body, (\S+)\{…`,
+			`PATCH /v1/semaphores/gpu _{"requests":{"rate":"1/s"}}}`, "get gpu --json", `"rate":"1/`,
+		},
+		{"POST /v1/acquire permits=2", `JSON: (\S+)`, "POST /v1/acquire _", "get gpu --json", `"in_use":2`},
+		{"GET /v1/semaphores/new", `PUT \S+ with (\S+)`, "PUT /v1/semaphores/new _", "get new --json", `"limit":3`},
+	} {
+		t.Run(c.mistake, func(t *testing.T) {
+			t.Setenv("PERMITD_URL", serveInMemory(t))
+			mustEnter(t, "create gpu 8", "create db 4", "create licence 1", "create sms --budget messages=100k/300d",
+				"create llm --share-by tenant --rate 9/300d --budget tokens=100k/300d")
+			message, _ := enter(t, c.mistake)
+			advised := regexp.MustCompile(c.advice).FindStringSubmatch(message)
+			if advised == nil {
+				t.Fatalf("got %q, want advice that matches %s", message, c.advice)
+			}
+
+			mustEnter(t, strings.Replace(c.follow, "_", advised[1], 1))
+
+			got, _ := enter(t, c.check)
+			expectContains(t, "after following "+message, strings.Join(strings.Fields(got), ""), c.want)
+		})
+	}
+}
+
+var (
+	quotedCommand = regexp.MustCompile("`permitd [^`]*`")
+	flagInText    = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
+)
+
+// looseFlags returns the flags of a message that are not a part of a command in backticks, without their dashes.
+func looseFlags(message string) (flags []string) {
+	for _, match := range flagInText.FindAllStringSubmatch(quotedCommand.ReplaceAllString(message, ""), -1) {
+		flags = append(flags, match[1])
+	}
+	return flags
+}
+
+// This test is not parallel, because a pasted command finds its server through PERMITD_URL.
+func TestAMessageNamesOnlyFlagsOfTheCommandThatPrintedIt(t *testing.T) {
+	t.Setenv("PERMITD_URL", serveInMemory(t))
+	mustEnter(t, createDB, bindSize, "policy bind db builtin:weights --config 'attribute tier' --add",
+		"create api 4", "policy bind api builtin:size --config 'bytes 10'")
+	for _, line := range []string{
+		"acquire new --limit 1 --ttl 2h", "acquire new", "acquire db --stay 1m", "consume new", "consume db db",
+		"edit db --policy builtin:hours", "policy bind db builtin:size --config 'bytes 5' --add",
+		"policy bind api builtin:weights --config 'attribute tier'", "edit api --policy builtin:size",
+		"create new", "create db 4", "delete db", "get new", "topup db requests 5",
+	} {
+		message, _ := enter(t, line)
+
+		cmd, _, err := tree.New("test").Find(strings.Fields(line))
+		for _, flag := range looseFlags(message) {
+			if err != nil || cmd.Flag(flag) == nil {
+				t.Errorf("%s: got %q, want no flag --%s, which this command lacks", line, message, flag)
+			}
+		}
+	}
+}
+
+// The rules and the API answer every command, library and encoding, so they cannot know which flags their reader has.
+func TestAnErrorOfTheAPINamesAFlagOnlyWithItsCommand(t *testing.T) {
+	t.Parallel()
+	folders := []string{
+		"engine/semaphore/", "engine/internal/budget/", "engine/internal/definition/", "server/client/",
+		"server/internal/api/", "server/internal/channel/", "server/internal/operator/", "server/internal/params/",
+	}
+	for file, messages := range readMessages(t, " --") {
+		if !slices.ContainsFunc(folders, func(folder string) bool { return strings.HasPrefix(file, folder) }) {
+			continue
+		}
+		for _, message := range messages {
+			if flags := looseFlags(message); flags != nil && !strings.Contains(message, "the server's --") {
+				t.Errorf("%s: got the flags %q in %q, want a field, or a command in backticks", file, flags, message)
+			}
+		}
+	}
+}
