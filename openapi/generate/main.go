@@ -206,7 +206,7 @@ func completeBody(doc *openapi3.T, op *openapi3.Operation) {
 		doc.Components.Schemas["activateRequest"] = activate.NewRef()
 		body.Content["application/json"].Schema = openapi3.NewSchemaRef("#/components/schemas/activateRequest", activate)
 		// The server tells the two bodies apart by their content. OpenAPI Generator takes the parameter's type from the
-		// first media type, so without this one its clients could send only JSON, and upload no module.
+		// first media type, so without this one its Python and TypeScript clients could upload no module.
 		body.Content["*/*"] = openapi3.NewMediaType().WithSchema(openapi3.NewSchema())
 		return
 	}

@@ -60,23 +60,28 @@ func main() {
 	expect(status.InUse == 0, status)
 	err = json.Unmarshal([]byte(`{"id":"a","state":"released","weight":0,"of_a_later_release":1}`), new(api.Released))
 	expect(err == nil, err)
-	uploadAndRollBack(ctx, c)
+	rollBack(ctx, c)
 }
 
-// uploadAndRollBack sends both kinds of body that PutPolicy takes. A string is what the client of 0.19 took.
-func uploadAndRollBack(ctx context.Context, c *api.APIClient) {
-	put := func(body any) string {
-		return must(c.PoliciesAPI.PutPolicy(ctx, "trial").Body(body).Execute()).Versions[0].Sha256
-	}
-	read := func(name string) []byte {
-		module, err := os.ReadFile("../../../policies/guests/c/" + name)
+// rollBack uploads two versions of a policy, and activates the first again. The generated client encodes each body
+// as JSON, so the uploads use plain HTTP.
+func rollBack(ctx context.Context, c *api.APIClient) {
+	upload := func(name string) string {
+		module, err := os.Open("../../../policies/guests/c/" + name)
 		expect(err == nil, err)
-		return module
+		request, err := http.NewRequest(http.MethodPut, os.Args[1]+"/v1/policies/trial", module)
+		expect(err == nil, err)
+		response, err := http.DefaultClient.Do(request)
+		expect(err == nil, err)
+		defer response.Body.Close()
+		var policy api.Policy
+		err = json.NewDecoder(response.Body).Decode(&policy)
+		expect(err == nil, err)
+		return policy.Versions[0].Sha256
 	}
-	first := put(read("starter.wasm"))
-	second := put(string(read("size.wasm")))
-	restored := put(api.NewActivateRequest(first))
-	expect(second != first && restored == first, restored)
+	first, second := upload("starter.wasm"), upload("size.wasm")
+	restored := must(c.PoliciesAPI.PutPolicy(ctx, "trial").Body(api.NewActivateRequest(first)).Execute())
+	expect(second != first && restored.Versions[0].Sha256 == first, restored)
 }
 
 func must[T any](v T, _ *http.Response, err error) T {
