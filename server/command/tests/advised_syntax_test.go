@@ -44,7 +44,7 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{consume + " cost=5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
 		{consume + "?cost=5", asIn, consume + "?_", "get llm --json", `"tokens":88000`},
 		{consume + " cost[tokens]=5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
-		{consume + " cost.tokens=1.5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
+		{consume + " cost.tokens=1.5", `budget, not \{"(\w+)`, consume + " cost._=12000", "get llm --json", `"tokens":88000`},
 		{consume + ` {"cost":5}`, `such as (\S+),`, consume + ` {"cost":_}`, "get llm --json", `"tokens":88000`},
 		{"POST /v1/semaphores/llm/acquire attributes=acme", asIn, "POST /v1/semaphores/llm/acquire _", "get llm", "acme"},
 		{acquire + " attributes.tenant=acme", asIn, acquire + " _", "get gpu --json", `"in_use":1`},

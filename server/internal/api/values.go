@@ -122,6 +122,9 @@ func (c *Costs) UnmarshalJSON(text []byte) error {
 			(*c)[name] = *n
 		}
 	}
+	if !valid && text[0] == '{' { // The object may come from a form, in which an example in JSON would not work.
+		return params.ValueError(fmt.Sprintf("an integer for each budget, not %.64s", text))
+	}
 	if !valid {
 		return params.ValueError(fmt.Sprintf(`an integer for each budget, such as {"tokens":12000}, not %.64s`, text))
 	}

@@ -17,7 +17,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"unicode"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -226,9 +225,6 @@ func (o *object) addForm(form url.Values) error {
 		for _, text := range form[name] {
 			into.addName(key)
 			into.addText(kind, text)
-			if into != o && kind != reflect.String && !unicode.IsDigit(rune(into.text[len(into.text)-1])) {
-				return malformedObject(formObjects[prefix].field) // The value has not become an integer.
-			}
 		}
 	}
 	for field, members := range inner {

@@ -32,7 +32,8 @@ func NewResize() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			err := callPatch(r, cmd, args[0], fields(args))
 			if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "limit" && args[1] == "none" {
-				p.Detail = "the LIMIT none needs a rate or another budget" // The server's advice is for the limit 0.
+				// The server's advice is for the limit 0.
+				p.Detail = "without a limit, a semaphore needs a rate or another budget"
 			}
 			return err
 		},
