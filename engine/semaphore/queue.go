@@ -141,7 +141,7 @@ type queue struct {
 	demand demand
 	// rateKeptUntil is the time before which no request replaces the rate. See replacementPause.
 	rateKeptUntil time.Duration
-	update positionUpdate
+	update        positionUpdate
 }
 
 // emptyQueue is the queue of every semaphore without waiters, which saves memory. It is never changed.

@@ -150,6 +150,10 @@ func omitCosts(t *testing.T, a *actor) {
 func nameRate(t *testing.T, a *actor) {
 	hourly := request{Limit: 5, Rate: "1/h", Wait: "0ms"}
 	a.connect("anna", start(t, "--data", ":memory:").url, "")
+	if *useRelease {
+		a.request("anna", "sms", hourly).failsAs("bad_request")
+		return
+	}
 	a.request("anna", "sms", hourly).expect("granted")
 	a.request("anna", "sms", hourly).failsAs("no_permit")
 
@@ -168,6 +172,10 @@ func consumeAtRate(t *testing.T, a *actor) {
 	a.connect("anna", start(t, "--data", ":memory:").url, "")
 	consumeAt := func(rate string) *ask {
 		return a.ask(order{Do: "consume", Client: "anna", Semaphore: "sms", Request: request{Rate: rate}})
+	}
+	if *useRelease {
+		consumeAt("3/day").failsAs("bad_request")
+		return
 	}
 	for i, rate := range []string{"3/day", "1/h,burst=50", ""} {
 		if e := consumeAt(rate).expect("consumed"); e.Budgets["requests"].Remaining != int64(2-i) {
