@@ -80,6 +80,8 @@ type clients struct {
 	// inflightQuota limits the number of unanswered commands about existing leases, such as renewals. Their callers
 	// need no API token, so there may be no user to charge, and the quota counts by lease ID.
 	inflightQuota semaphore.Quota
+	// receipts has the receipts that the leader still owes, oldest first. See backlog.go.
+	receipts []receipt
 }
 
 // sentCommand is a command that is not answered yet.
@@ -163,6 +165,7 @@ func (c *clients) disconnect(l link) {
 	if c.link == l {
 		c.link = nil
 		c.disconnectSeq = c.lastCommandSeq
+		c.settleReceipts(c.lastCommandSeq)
 	}
 }
 
@@ -215,6 +218,11 @@ func (c *clients) countSilence() {
 	}
 	if c.link == nil {
 		c.disconnectedFor += contactEvery
+	}
+	// A silent leader in another process may be frozen rather than behind. Requests must then still be read, because
+	// their waits are counted from that moment, and their clients would give up before the next leader answers.
+	if _, leads := c.link.(*localLink); !leads && c.silentFor >= receiptTimeout {
+		c.settleReceipts(c.lastCommandSeq)
 	}
 	if c.leaderless() && !wasLeaderless {
 		c.endAll(ErrNoLeader)
@@ -290,6 +298,10 @@ func (c *clients) send(command command, done func(*answer, error)) int64 {
 	now := c.now()
 	c.unanswered[c.lastCommandSeq] = &sentCommand{command: command, firstSent: now, lastSent: now, done: done}
 	if c.link != nil {
+		if command.N%receiptEvery == 0 {
+			command.Receipt = true
+			c.receipts = append(c.receipts, receipt{commandSeq: command.N, applied: make(chan struct{})})
+		}
 		c.link.command(command)
 	}
 	return c.lastCommandSeq
@@ -302,6 +314,11 @@ func (c *clients) handleAnswers(term int64, answers []answer) {
 	now := c.now()
 	for i := range answers {
 		a := &answers[i]
+		c.settleReceipts(a.N) // Any answer counts, because a leader before release 0.20 sends no receipts.
+		if a.Receipt {
+			c.silentFor = 0
+			continue
+		}
 		// A place in line shows that commands get through, so it resets silentFor below. It does not set answered,
 		// because even a leader that has lost its nodes, and can grant nothing, reports places.
 		if a.Waiting == nil {

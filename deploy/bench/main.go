@@ -84,7 +84,7 @@ var rows = slices.Concat([]row{
 		b.proxyMemory(streamSize, jsonFlags)
 	}},
 	{"proxyllm", "the same with llm, a reply of 100 MB", func(b *bench) { b.proxyMemory(replySize, llmFlags) }},
-}, outageRows, moveRows, holderRows, stormRows, busyRows, watchRows, networkRows, scaleRows, tenantRows)
+}, outageRows, moveRows, holderRows, stormRows, busyRows, spikeRows, watchRows, networkRows, scaleRows, tenantRows)
 
 // soakRow comes after all others, since it takes about as long as they do together.
 var soakRow = row{

@@ -23,7 +23,7 @@ import (
 
 var (
 	stormHolders = flag.Int("holders", 0, "the number of holders in the storm rows, to find a core's capacity")
-	stormProgram = flag.String("program", os.Args[0], "the permitd that the storm rows and newconns measure")
+	stormProgram = flag.String("program", os.Args[0], "the permitd that the storm, busy and spike rows measure")
 )
 
 var stormRows = []row{

@@ -54,6 +54,8 @@ type world struct {
 	dials     map[route]int       // how many connections were opened
 	onRead    func(route, []byte)
 	onWrite   func(server string, batch []quorum.Entry)
+	// nodeDistance is how long a call to the node takes, if that is longer than latency.
+	nodeDistance time.Duration
 
 	// The simulation's checks read these two, to know when a client could not keep its promises.
 
@@ -234,6 +236,13 @@ func (w *world) freeze(server string, d time.Duration) {
 	for host := range users {
 		w.separate(server, d, host)
 	}
+}
+
+// moveNodeAway makes each call to the node take d.
+func (w *world) moveNodeAway(d time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.nodeDistance = d
 }
 
 // stall holds up what one host sends to another over the connections that are open now.
@@ -472,7 +481,7 @@ type distantNode struct {
 // reach waits until a call has got to the node.
 func (n distantNode) reach(ctx context.Context) error {
 	n.w.mu.Lock()
-	wait := max(latency, time.Until(n.w.cuts[route{n.server.name, "node"}]))
+	wait := max(latency, n.w.nodeDistance, time.Until(n.w.cuts[route{n.server.name, "node"}]))
 	n.w.mu.Unlock()
 	select {
 	case <-time.After(wait):

@@ -73,6 +73,8 @@ type channel struct {
 	who atomic.Pointer[auth.Principal]
 	// serving is held while a message is served. It is taken before mu.
 	serving sync.Mutex
+	// requestsInTurn counts the requests of the connection's current turn. Only the reader uses it. See turns.go.
+	requestsInTurn int
 
 	// mu guards the fields below.
 	mu sync.Mutex

@@ -137,7 +137,8 @@ func (c *channel) receive(r io.Reader, err error) bool {
 	return true
 }
 
-// handleWithBackpressure serves a message once the client has read enough of the answers before it.
+// handleWithBackpressure serves a message once the client has read enough of the answers before it. It returns when
+// the connection may send the next.
 func (c *channel) handleWithBackpressure(text []byte) {
 	c.mu.Lock()
 	for len(c.queue) >= queueFull && c.closeReason == nil {
@@ -146,6 +147,7 @@ func (c *channel) handleWithBackpressure(text []byte) {
 	c.mu.Unlock()
 	c.hub.metrics.Received()
 	c.handle(text)
+	c.awaitTurn()
 }
 
 // readMessage reads a WebSocket message into buf. A message of admission.BufferUncounted bytes or more counts against

@@ -16,6 +16,7 @@
 //	hub.go                    the set of connections
 //	channel.go                one connection: its state, its lock, and how it closes
 //	frames.go                 its reader and its writer
+//	turns.go                  the pauses of its reader while the leader is behind
 //	dispatch.go               the table of the messages that a client may send
 //	requests.go               acquires, attaches, releases, renewals and cancels, with the states of a request
 //	release_on_disconnect.go  what becomes of a permit when its connection ends, also for hold streams

@@ -3,6 +3,7 @@ package channel
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -31,10 +32,20 @@ type testHub struct {
 	*Hub
 	t   *testing.T
 	url string
+	// dialContext connects to the hub. It is nil for TCP.
+	dialContext apitest.DialFunc
 }
 
 // newTestHub starts a hub. With the entries of a tokens file, it requires tokens.
 func newTestHub(t *testing.T, entries ...string) *testHub {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	testenv.NoError(t, err)
+	return newTestHubAt(t, l, nil, entries...)
+}
+
+// newTestHubAt is newTestHub on a listener that dial reaches.
+func newTestHubAt(t *testing.T, l net.Listener, dial apitest.DialFunc, entries ...string) *testHub {
 	t.Helper()
 	authority := &auth.Authority{Engine: apitest.OpenEngine(t)}
 	if len(entries) > 0 {
@@ -61,22 +72,24 @@ func newTestHub(t *testing.T, entries ...string) *testHub {
 		Buffers:   buffers,
 		Draining:  draining,
 	})
-	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	open := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := hub.Open(httpio.NewResponseWriter(w), r, auth.Nobody); err != nil {
 			t.Errorf("got %v, want an open channel", err)
 		}
-	}))
+	})
+	front := &httptest.Server{Listener: l, Config: &http.Server{Handler: open}}
+	front.Start()
 	t.Cleanup(func() {
 		front.Close()
 		startDraining()
 		hub.Drain(context.Background())
 	})
-	return &testHub{Hub: hub, t: t, url: front.URL}
+	return &testHub{Hub: hub, t: t, url: front.URL, dialContext: dial}
 }
 
 func (h *testHub) dial(headers ...string) *apitest.Channel {
 	h.t.Helper()
-	return apitest.OpenChannel(h.t, nil, h.url, headers...)
+	return apitest.OpenChannel(h.t, h.dialContext, h.url, headers...)
 }
 
 // status returns the status of db.

@@ -112,6 +112,7 @@ func (r *channelRequest) ownsRelease(releaseRef string) bool {
 
 // acquire asks the engine for permits. The answer comes through handleEvent.
 func (c *channel) acquire(m *api.AcquireMessage) error {
+	c.requestsInTurn++
 	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
@@ -147,6 +148,7 @@ func (c *channel) acquire(m *api.AcquireMessage) error {
 
 // consume is acquire for a request that only pays its cost, and holds nothing afterwards.
 func (c *channel) consume(m *api.ConsumeMessage) error {
+	c.requestsInTurn++
 	who, err := c.authorize(auth.ScopeLease)
 	if err != nil {
 		return err
@@ -311,6 +313,7 @@ func (c *channel) setLeaseState(m *api.ReleaseMessage, state requestState) {
 
 // renew renews a lease now, perhaps with a new TTL. The engine renews the connection's own leases without being asked.
 func (c *channel) renew(m *api.RenewMessage) error {
+	c.requestsInTurn++
 	ttl, err := api.TTLOf(m.TTL, auth.Nobody) // With Nobody, a TTL of 0 is refused even for an operator.
 	if err != nil {
 		return api.BadRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
@@ -355,6 +358,7 @@ func (c *channel) answerAfterCommit(ref string, start func(answer func(any, erro
 // may name a call, which is the id that all retries of one acquire share. Then the leader also ends what that call has
 // asked for over other connections.
 func (c *channel) cancel(m *api.CancelMessage) error {
+	c.requestsInTurn++
 	c.mu.Lock()
 	r := c.requests[m.Of]
 	c.mu.Unlock()

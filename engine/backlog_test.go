@@ -1,0 +1,126 @@
+package engine
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// sendPings sends as many commands as cause so many receipts.
+func sendPings(e *Engine, receipts int) {
+	e.clients.mu.Lock()
+	defer e.clients.mu.Unlock()
+	for range receipts * receiptEvery {
+		e.clients.send(command{Ping: true}, nil)
+	}
+}
+
+// connectToSilentLeader connects the engine to a leader in another process that answers nothing.
+func connectToSilentLeader(t *testing.T) (*Engine, link) {
+	e := open(t, Config{})
+	synctest.Wait()
+	working, silent := e.clients.link, &countingLink{}
+	e.clients.connect(silent, e.clients.term)
+	t.Cleanup(func() { e.clients.connect(working, e.clients.term) })
+	return e, silent
+}
+
+func checkPaused(t *testing.T, who string, caughtUp <-chan struct{}, want bool) {
+	t.Helper()
+	paused := caughtUp != nil
+	select {
+	case <-caughtUp:
+		paused = false
+	default:
+	}
+	if paused != want {
+		t.Errorf("%s: got paused %v, want %v", who, paused, want)
+	}
+}
+
+// A leader before release 0.20 sends no receipts, so the ordinary answer must do as well.
+func TestCallersContinueInTheOrderInWhichTheyPaused(t *testing.T) {
+	for name, isReceipt := range map[string]bool{"a receipt": true, "an ordinary answer": false} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				e, _ := connectToSilentLeader(t)
+				sendPings(e, receiptsMax)
+				checkPaused(t, "a caller before the backlog", e.Backlog(), false)
+				sendPings(e, 1)
+				first := e.Backlog()
+				sendPings(e, 1)
+				second := e.Backlog()
+				checkPaused(t, "the first caller, before the answer", first, true)
+
+				firstReceipt := answer{N: receiptEvery, Receipt: isReceipt}
+				e.clients.handleAnswers(e.clients.term, []answer{firstReceipt, firstReceipt})
+
+				checkPaused(t, "the first caller", first, false)
+				checkPaused(t, "the second caller", second, true)
+				if stillOwed := e.clients.unanswered[receiptEvery] != nil; stillOwed != isReceipt {
+					t.Errorf("got that the command still waits for its answer %v, want %v", stillOwed, isReceipt)
+				}
+			})
+		})
+	}
+}
+
+func TestNobodyPausesForALeaderThatIsGone(t *testing.T) {
+	for name, test := range map[string]func(e *Engine, l link){
+		"its connection ends": func(e *Engine, l link) { e.clients.disconnect(l) },
+		"it is silent":        func(*Engine, link) { time.Sleep(receiptTimeout + contactEvery) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				e, silent := connectToSilentLeader(t)
+				sendPings(e, 2*receiptsMax)
+				caughtUp := e.Backlog()
+				checkPaused(t, "before", caughtUp, true)
+
+				test(e, silent)
+
+				checkPaused(t, "afterwards", caughtUp, false)
+			})
+		})
+	}
+}
+
+// A saturated leader may commit late, but its receipts show that it is not frozen.
+func TestAFollowerKeepsPausingWhileReceiptsCome(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e, _ := connectToSilentLeader(t)
+		sendPings(e, 2*receiptsMax)
+		caughtUp := e.Backlog()
+
+		for i := range int64(3) {
+			time.Sleep(receiptTimeout / 2)
+			e.clients.handleAnswers(e.clients.term, []answer{{N: (i + 1) * receiptEvery, Receipt: true}})
+		}
+
+		checkPaused(t, "the caller", caughtUp, true)
+	})
+}
+
+func TestCommandsThatWaitForTheirCommitAreNoBacklog(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node := quorumtest.NewWire(newMemoryNodes(1)[0])
+		n, cfg := newNetwork(), Config{Now: newTestClock()}
+		leader, follower := n.start(t, "a", []Node{node}, cfg), n.start(t, "b", []Node{node}, cfg)
+		node.Set(func(_ context.Context, _ string, deliver func() error) error {
+			time.Sleep(400 * time.Millisecond)
+			return deliver()
+		})
+		defer node.Set(nil)
+
+		sendPings(leader, 2*receiptsMax)
+		sendPings(follower, 2*receiptsMax)
+		synctest.Wait()
+
+		checkPaused(t, "the leader's caller", leader.Backlog(), false)
+		checkPaused(t, "the follower's caller", follower.Backlog(), false)
+	})
+}
