@@ -224,3 +224,19 @@ func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
 		sent += len(list)
 	}
 }
+
+func TestAFollowerPassesOnTheRateOfARequest(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
+		n.start(t, "a", nodes, cfg)
+		follower := n.start(t, "b", nodes, cfg)
+		request := mutexRequest("sms", noWait)
+		request.Rate = &Budget{Amount: 10, Per: time.Hour}
+
+		lease := requestLease(follower, request, notRenewed).awaitGrant(t)
+
+		if lease.Report == nil || len(lease.Report.Budgets) != 1 || lease.Report.Budgets[0].Balance != 9 {
+			t.Errorf("got the report %+v, want one budget with the balance 9", lease.Report)
+		}
+	})
+}

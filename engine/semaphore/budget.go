@@ -66,7 +66,9 @@ func (s *State) rules(budgets map[string]Budget, lossDate int64) budget.Rules {
 
 // defineBudgets applies the definition of a semaphore to its own balance.
 func (s *State) defineBudgets(sem *semaphore) {
-	s.ledger.Define(&sem.budgets, s.rules(sem.def.LimitsOrNone().Budgets, sem.dataLossUnix), sem.def.BackoffMax())
+	rules := s.rules(sem.def.LimitsOrNone().Budgets, sem.dataLossUnix)
+	rules.KeepsDebt = sem.definedByCallers() // Otherwise a caller could shed a debt by naming a smaller burst.
+	s.ledger.Define(&sem.budgets, rules, sem.def.BackoffMax())
 }
 
 // noBalance is the balance of each share without budgets. It is never changed.

@@ -65,7 +65,8 @@ func (sem *semaphore) differsInRate(a *Acquire) bool {
 func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 	setsLimit := a.Limit != 0 && a.Limit != LimitMax && sem.hasOnlyCallersRate()
 	setsRate := sem.differsInRate(a)
-	if setsRate && a.Holder.Principal != sem.creator {
+	isCreator := a.Holder.Principal == sem.creator && a.Holder.Realm == sem.creatorRealm
+	if setsRate && !isCreator {
 		return nil, sem.rateMismatch()
 	}
 	setsRate = setsRate && s.now >= sem.queue.rateKeptUntil

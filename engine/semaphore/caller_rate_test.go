@@ -350,6 +350,32 @@ func TestARateWithALongQueueIsReplacedOnceASecond(t *testing.T) {
 	expectAmount(5, 5)
 }
 
+// Two issuers with narrow tokens have each signed a token for a user named worker.
+func TestAUserOfTheSameNameInAnotherRealmIsNotTheCreator(t *testing.T) {
+	w := newWorkload(t)
+	inRealm := func(realm string) func(*Acquire) { return func(a *Acquire) { a.Holder.Realm = realm } }
+	w.consumeAt("sms", "worker", 5, inRealm("shop"))
+	w.run(time.Second)
+	w.failover()
+
+	w.expectKind("another realm's rate", w.consumeAt("sms", "worker", 6, inRealm("blog")), ErrLimitMismatch)
+	w.expectKind("a rate without a realm", w.consumeAt("sms", "worker", 6), ErrLimitMismatch)
+	w.expectKind("the creator's rate", w.consumeAt("sms", "worker", 6, inRealm("shop")), nil)
+}
+
+func TestASmallerBurstForgivesNoDebt(t *testing.T) {
+	w := newWorkload(t)
+	lease := w.consumeAt("api", "anna", 1000, func(a *Acquire) { a.Consume = false }).Granted
+	w.release(lease, Usage{Used: map[string]int64{rateBudget: 1500}})
+
+	w.consumeAt("api", "anna", 1000, func(a *Acquire) { a.Rate.Burst = 1 })
+	w.failover()
+
+	if got := w.consumeAt("api", "anna", 1000).Refused.Report.Budgets[0].Balance; got != -500 {
+		t.Errorf("got the balance %d, want -500", got)
+	}
+}
+
 // The trial's name was first used by bob. Its template is deleted while bob holds it.
 func TestWhoeverEndsATrialWithARateIsTheCreator(t *testing.T) {
 	w := newWorkload(t)

@@ -37,6 +37,8 @@ type Balance struct {
 type Rules struct {
 	Budgets map[string]Budget
 	Loss    Loss // Loss makes new buckets begin empty after a loss of data.
+	// KeepsDebt lets a bucket keep a debt that is larger than its new budget allows. Default: the excess is forgiven.
+	KeepsDebt bool
 }
 
 // Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer
@@ -70,7 +72,7 @@ func (b *Balance) define(rules Rules) {
 		}
 		next := r.newBucket(now, rules.Loss)
 		if before := b.find(name); before != nil {
-			next = before.redefined(now, r)
+			next = before.redefined(now, r, rules.KeepsDebt)
 		}
 		next.pause(b.backoffUntil)
 		buckets = append(buckets, next)

@@ -137,8 +137,8 @@ func (r *rule) newBucket(now time.Duration, lost Loss) bucket {
 }
 
 // redefined returns the bucket under the rule r. A quota that stays a quota keeps what was spent: 40 left of 100 become
-// 940 of 1,000. Any other bucket keeps its balance, as far as r allows.
-func (b bucket) redefined(now time.Duration, r *rule) bucket {
+// 940 of 1,000. Any other bucket keeps its balance, as far as r allows. With keepDebt, it keeps any debt.
+func (b bucket) redefined(now time.Duration, r *rule, keepDebt bool) bucket {
 	b = b.refilled(now)
 	old := b.rule
 	next := r.newBucket(now, Loss{})
@@ -156,7 +156,10 @@ func (b bucket) redefined(now time.Duration, r *rule) bucket {
 		next.Fraction, _ = bits.Div64(hi, lo, uint64(old.Per))
 	}
 	next.Balance = 0
-	next.add(b.Balance)
+	if keepDebt {
+		next.Balance = min(0, b.Balance)
+	}
+	next.add(b.Balance - next.Balance)
 	return next
 }
 

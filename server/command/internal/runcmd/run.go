@@ -202,6 +202,9 @@ func (r *runOptions) validate() error {
 	if r.reentrant && len(r.request.Cost) > 0 {
 		return errors.New("--reentrant cannot be combined with --cost, because a run that shares permits pays nothing")
 	}
+	if r.reentrant && r.request.Rate != "" {
+		return errors.New("--reentrant cannot be combined with --rate, because a run that shares permits pays nothing")
+	}
 	return cli.CheckStay(&r.request)
 }
 
