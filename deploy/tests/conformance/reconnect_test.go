@@ -222,3 +222,47 @@ func cancelPastStall(t *testing.T, a *actor) {
 	})
 	testenv.AwaitEqual(t, "its cancel comes over a new connection", true, overtaken.Load)
 }
+
+// A busy server pauses a connection after a few requests, so an attach behind older waiters could come too late.
+func TestAllClientsAttachBeforeTheirWaitersAskAgain(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	forActors(t, library, " clients attach first after a reconnect", func(t *testing.T, begin starter) {
+		a := begin(t, newProcess)
+		queued, granted := make(chan struct{}, 1), make(chan *peer, 1)
+		resent := make(chan any, 100)
+		var hungUp atomic.Bool
+		a.connect("anna", scriptedServer(t, func(p *peer) {
+			p.hasLeader = true
+			p.welcome()
+			p.serve(func(m message) {
+				switch {
+				case m["type"] == "release":
+					p.send(message{"type": "released", "ref": m["ref"]})
+				case hungUp.Load():
+					resent <- m["type"]
+				case m["semaphore"] == "full":
+					p.send(message{"type": "waiting", "ref": m["ref"], "ahead": 0})
+					queued <- struct{}{}
+				default:
+					p.send(message{
+						"type": "granted", "ref": m["ref"], "lease": "a.b", "id": "a", "fence": 1, "holder": "anna",
+						"clock_ms": time.Now().UnixMilli(), "ttl_ms": 600_000, "validity_ms": 500_000,
+						"permits": []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+					})
+					granted <- p
+				}
+			})
+		}), "")
+		a.request("anna", "full", request{Wait: "10m"})
+		testenv.Receive(t, "the waiter is queued", queued)
+		a.request("anna", "gpu", request{}).expect("granted")
+
+		hungUp.Store(true)
+		testenv.NoError(t, testenv.Receive(t, "the connection of the grant", granted).ws.Close())
+
+		if got := testenv.Receive(t, "a message after the reconnect", resent); got != "attach" {
+			t.Errorf("got %v first, want attach", got)
+		}
+	})
+}
