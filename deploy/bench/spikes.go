@@ -57,7 +57,9 @@ func (b *bench) spike(s spike) time.Duration {
 	}
 	holders := b.startCrowd([]*process{server}, spikeHolders, spikeTTL, "-ca="+s.cert.file)
 	flooders := make([]*flooder, s.connections)
-	inParallel(len(flooders), 4, func(i int) { flooders[i] = b.newFlooder(server, i) })
+	for i := range flooders {
+		flooders[i] = b.newFlooder(server, i)
+	}
 	capacity := capacityOf(flooders)
 
 	var others otherCalls

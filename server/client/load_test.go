@@ -89,16 +89,18 @@ func (w *world) pair(c *client.Client, name string, request client.Request) func
 	}
 }
 
-// checkWaitersThroughStall makes 2,000 calls a second while a fault stops all answers. The waits of 100 queued requests
-// end meanwhile, and those requests must get the usual refusal.
+// checkWaitersThroughStall makes 2,000 calls a second while a fault stops all answers. The timeouts of 100 queued
+// requests end meanwhile. Those requests get the usual refusal only if the server still answers the client's pings.
 func (w *world) checkWaitersThroughStall(c *client.Client, fault func()) {
 	w.must(w.operator.Acquire(w.t.Context(), "full", client.Request{Limit: 1}))
 	var waiters, pairs calls
-	waiters.start(100, w.pair(c, "full", client.Request{Wait: 2 * time.Second}))
-	time.Sleep(500 * time.Millisecond)
+	waiters.startSteadily(100, time.Second, w.pair(c, "full", client.Request{Timeout: 3500 * time.Millisecond}))
+	const busyBeforeFault = 500 * time.Millisecond
 
+	pair := w.pair(c, "db", client.Request{Limit: 100_000})
+	pairs.startSteadily(2000, busyBeforeFault, pair)
 	fault()
-	pairs.startSteadily(2000, 3*time.Second, w.pair(c, "db", client.Request{Limit: 100_000}))
+	pairs.startSteadily(2000, 3*time.Second-busyBeforeFault, pair)
 
 	waiters.check(w.t, map[string]int{"no_permit": 100})
 	pairs.check(w.t, map[string]int{"granted": 6000})

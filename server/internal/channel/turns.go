@@ -14,14 +14,15 @@ import (
 // answered. So a client that waits for each answer is never paused for longer than it waits anyway.
 //
 // Acquires, consumes, renewals and cancels count as requests. Attaches and releases do not, because a client that
-// reconnects or exits must get thousands of them through in time.
+// reconnects or exits must get thousands of them through in time. They still wait behind earlier requests.
 
 const (
 	// requestsPerTurn is how many requests a connection may make in a row while the leader is behind.
 	requestsPerTurn = 16
-	// aliveWhilePaused is how often a paused connection gets "alive". Its pings are not read meanwhile, and client
-	// libraries leave a server that is silent for 1 s after a ping.
-	aliveWhilePaused = 300 * time.Millisecond
+	// pausedCheckEvery is how often a paused connection gets "alive" if nothing was sent to it for that long, so it
+	// hears something within twice this time. Its pings are not read meanwhile, and client libraries leave a server
+	// that is silent for 1 s after a ping.
+	pausedCheckEvery = 250 * time.Millisecond
 )
 
 // awaitTurn pauses the reader if the connection has used up its turn and the leader is behind. A connection that is
@@ -32,20 +33,26 @@ func (c *channel) awaitTurn() {
 	}
 	c.requestsInTurn = 0
 	caughtUp := c.hub.engine.Backlog()
-	for caughtUp != nil && !c.closing() {
-		c.noteReceived() // The pause must not count as the client's silence.
+	for caughtUp != nil {
+		if open := c.keepAliveInPause(); !open {
+			return
+		}
 		select {
 		case <-caughtUp:
 			return
-		case <-time.After(aliveWhilePaused):
-			c.send(api.PlainMessage{Type: api.TypeAlive})
+		case <-time.After(pausedCheckEvery):
 		}
 	}
 }
 
-// closing reports whether the server has closed the connection, or can no longer write to it.
-func (c *channel) closing() bool {
+// keepAliveInPause keeps both sides from treating a pause as the other's silence. It reports whether the connection is
+// still open.
+func (c *channel) keepAliveInPause() (open bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.closeReason != nil
+	c.lastReceived = time.Now()
+	if time.Since(c.lastSent) >= pausedCheckEvery {
+		c.sendLocked(api.PlainMessage{Type: api.TypeAlive})
+	}
+	return c.closeReason == nil
 }

@@ -126,6 +126,7 @@ func TestAFloodWaitsInItsOwnConnections(t *testing.T) {
 
 				unblock()
 				time.Sleep(time.Second)
+				synctest.Wait()
 
 				for _, f := range flooders {
 					assert.Equal(h.t, fmt.Sprint("the answers ", test.answer, " of ", f.received), f.countOf(test.answer), each)
@@ -167,11 +168,28 @@ func TestNeitherSideTakesAPauseForSilence(t *testing.T) {
 		c := h.all()[0]
 
 		time.Sleep(time.Second)
-		assert.Equal(h.t, "the messages alive in the first second", f.countOf(api.TypeAlive), 3)
+		synctest.Wait()
+		assert.Equal(h.t, "the messages alive in the first second", f.countOf(api.TypeAlive), 4)
 
 		time.Sleep(silenceTimeout)
 		c.tick(time.Now())
-		assert.Equal(h.t, "the server has closed the connection", c.closing(), false)
+		time.Sleep(lingerTime + time.Second)
+		assert.Equal(h.t, "the open connections", h.Count(), 1)
+	})
+}
+
+// Many short pauses in a row keep a ping unread for as long as one long pause.
+func TestAPauseAfterASilenceBeginsWithAlive(t *testing.T) {
+	t.Parallel()
+	withBlockedLoop(t, func(h *testHub, _ string, _ func()) {
+		h.flood(2*backlogMax, tryMessage)
+		other := h.flood(requestsPerTurn-1, tryMessage)
+		time.Sleep(pausedCheckEvery)
+
+		other.Send(tryMessage, requestsPerTurn)
+		synctest.Wait()
+
+		assert.Equal(h.t, "the messages alive", other.countOf(api.TypeAlive), 1)
 	})
 }
 
