@@ -18,14 +18,13 @@ import (
 
 var spikeRows = []row{
 	{"spike", "32 WebSockets send twice the pairs that a server with one thread can answer", func(b *bench) {
-		b.atMost(1, b.spike(spike{connections: 32}).Seconds(), "s for another client's slowest call")
+		b.spike(spike{connections: 32})
 	}},
 	{"spikefollower", "the same through a follower, with TLS", func(b *bench) {
-		s := spike{connections: 32, throughFollower: true, cert: b.newCertificate(ecdsaKey)}
-		b.atMost(1, b.spike(s).Seconds(), "s for another client's slowest call")
+		b.spike(spike{connections: 32, throughFollower: true, cert: b.newCertificate(ecdsaKey)})
 	}},
 	{"spike2000", "2,000 WebSockets send twice the pairs that the leader can answer", func(b *bench) {
-		b.report(b.spike(spike{connections: 2000}).Seconds(), "s for another client's slowest call")
+		b.spike(spike{connections: 2000, onlyLeasesCount: true})
 	}},
 }
 
@@ -41,11 +40,13 @@ type spike struct {
 	connections     int
 	throughFollower bool
 	cert            certificate
+	// onlyLeasesCount is for a flood that leaves each connection less than the other clients ask for.
+	onlyLeasesCount bool
 }
 
-// spike floods a server, and checks that other clients lose no lease and get no error. It returns the slowest call of
-// two such clients, which make 2 and 200 pairs a second.
-func (b *bench) spike(s spike) time.Duration {
+// spike floods a server, and checks that other clients lose no lease. Two such clients, which make 2 and 200 pairs a
+// second, must also get each answer within a second.
+func (b *bench) spike(s spike) {
 	flags := append(b.storeFlags(b.startNodes()), s.cert.serverFlags...)
 	start := func() *process {
 		p := &process{program: *stormProgram, tls: s.cert.clientTLS, env: []string{"GOMAXPROCS=1"}}
@@ -62,12 +63,11 @@ func (b *bench) spike(s spike) time.Duration {
 	}
 	capacity := capacityOf(flooders)
 
-	var others otherCalls
+	var quiet, busy otherCalls
+	quietClient, busyClient := b.clientOf(server, ""), b.clientOf(server, "")
 	var work sync.WaitGroup
-	for _, perSecond := range []float64{2, 200} {
-		c := b.clientOf(server, "")
-		work.Go(func() { others.makePairs(c, perSecond) })
-	}
+	work.Go(func() { quiet.makePairs(quietClient, 2) })
+	work.Go(func() { busy.makePairs(busyClient, 200) })
 	for _, f := range flooders {
 		work.Go(func() { atRate(2*capacity/float64(len(flooders)), f.acquire) })
 	}
@@ -76,10 +76,14 @@ func (b *bench) spike(s spike) time.Duration {
 	work.Wait()
 
 	b.atMost(0, float64(b.lostLeases(holders...)), "lost")
-	b.atMost(0, float64(others.errors.Load()), "errors")
-	b.note = fmt.Sprintf("%.0f pairs/s offered, %.0f answered; the others' p50 %v; %.0f MiB",
-		2*capacity, answered, others.took.quantile(0.5).Round(time.Millisecond), b.peakMebibytes(server))
-	return others.took.quantile(1)
+	check := b.atMost
+	if s.onlyLeasesCount {
+		check = func(_, got float64, unit string) { b.report(got, unit) }
+	}
+	check(0, float64(quiet.errors.Load()+busy.errors.Load()), "errors")
+	check(1, quiet.took.quantile(1).Seconds(), "s for the quiet client")
+	check(1, busy.took.quantile(1).Seconds(), "s for the busy client")
+	b.note = fmt.Sprintf("%.0f pairs/s offered, %.0f answered; %.0f MiB", 2*capacity, answered, b.peakMebibytes(server))
 }
 
 // atRate calls do with the number of calls that are due, for spikeLength. It does not slow down for a slow server.

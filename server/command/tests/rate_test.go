@@ -23,6 +23,7 @@ func TestTheCommandsNameARate(t *testing.T) {
 		{"consume sms", cli.ExitNoPermit, `too little left in its budget "requests"`},
 		{"consume sms --rate 9", cli.ExitUsage, "rate must be a positive amount per duration"},
 		{"consume sms mails --rate 9/day", cli.ExitUsage, "is for one semaphore"},
+		{"run sms --rate 9/day --reentrant -c true", cli.ExitUsage, "cannot be combined with --rate"},
 		{"template put sms* 5 --observe-only", 0, "the rate of sms"},
 		{"template delete sms* --yes", 0, ""},
 

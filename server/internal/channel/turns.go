@@ -1,6 +1,7 @@
 package channel
 
 import (
+	"runtime"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/api"
@@ -32,6 +33,8 @@ func (c *channel) awaitTurn() {
 		return
 	}
 	c.requestsInTurn = 0
+	// Otherwise the first reader to run after a pause would make all 2,000 requests, and the others only one turn each.
+	runtime.Gosched()
 	caughtUp := c.hub.engine.Backlog()
 	for caughtUp != nil {
 		if open := c.keepAliveInPause(); !open {
