@@ -7,7 +7,8 @@ package engine
 // so a connection that calls Backlog now is told to wait for the receipt of command 1,000. Later callers wait for the
 // same receipt or a later one, so connections continue in the order in which they stopped.
 //
-// A receipt waits for no commit and no policy. So slow nodes, slow policies and long queues do not count as a backlog.
+// A receipt waits for no policy, and normally for no commit. So distant nodes, slow policies and long queues do not
+// count as a backlog.
 
 const (
 	// receiptEvery is the number of commands from one receipt to the next.
@@ -16,6 +17,8 @@ const (
 	receiptsMax = 4
 	// receiptTimeout is the leader's silence after which a follower stops waiting for receipts.
 	receiptTimeout = 7 * contactEvery
+	// uncommittedMax is the number of uncommitted records beyond which the nodes count as behind too.
+	uncommittedMax = 5000
 )
 
 // receipt is a receipt that the leader still owes.
@@ -44,4 +47,14 @@ func (c *clients) settleReceipts(commandSeq int64) {
 		close(c.receipts[0].applied)
 		c.receipts = c.receipts[1:]
 	}
+}
+
+// sendReceipt sends the receipt for a command at the end of this round. If the nodes are far behind the loop, the
+// receipt waits for the round's commit, because every renewal must.
+func (l *leader) sendReceipt(to *peer, commandSeq int64) {
+	out := &l.immediate
+	if l.uncommitted.Load() > uncommittedMax {
+		out = &l.afterCommit
+	}
+	out.add(to, answer{N: commandSeq, Receipt: true})
 }

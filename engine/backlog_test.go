@@ -105,15 +105,20 @@ func TestAFollowerKeepsPausingWhileReceiptsCome(t *testing.T) {
 	})
 }
 
+// callTime is how long slowCalls makes each call to a node take.
+const callTime = 400 * time.Millisecond
+
+func slowCalls(_ context.Context, _ string, deliver func() error) error {
+	time.Sleep(callTime)
+	return deliver()
+}
+
 func TestCommandsThatWaitForTheirCommitAreNoBacklog(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		n, cfg := newNetwork(), Config{Now: newTestClock()}
 		leader, follower := n.start(t, "a", []Node{node}, cfg), n.start(t, "b", []Node{node}, cfg)
-		node.Set(func(_ context.Context, _ string, deliver func() error) error {
-			time.Sleep(400 * time.Millisecond)
-			return deliver()
-		})
+		node.Set(slowCalls)
 		defer node.Set(nil)
 
 		sendPings(leader, 2*receiptsMax)
@@ -122,5 +127,31 @@ func TestCommandsThatWaitForTheirCommitAreNoBacklog(t *testing.T) {
 
 		checkPaused(t, "the leader's caller", leader.Backlog(), false)
 		checkPaused(t, "the follower's caller", follower.Backlog(), false)
+	})
+}
+
+func TestNodesThatAreFarBehindAreABacklog(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node := quorumtest.NewWire(newMemoryNodes(1)[0])
+		e := newNetwork().start(t, "a", []Node{node}, Config{Now: newTestClock()})
+		node.Set(slowCalls)
+		defer node.Set(nil)
+		request := mutexRequest("db", noWait)
+		request.Limit = uncommittedMax + 1
+		for range request.Limit {
+			e.Ask(request, "", notRenewed, func(Event) {})
+		}
+		synctest.Wait()
+
+		sendPings(e, 2*receiptsMax)
+		synctest.Wait()
+
+		caughtUp := e.Backlog()
+		checkPaused(t, "before the commit", caughtUp, true)
+		time.Sleep(4 * callTime)
+		checkPaused(t, "after the commit", caughtUp, false)
+		sendPings(e, 2*receiptsMax)
+		synctest.Wait()
+		checkPaused(t, "with the next commands", e.Backlog(), false)
 	})
 }
