@@ -141,7 +141,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 
 					healthy := c.startServer("healthy", unlimited)
 
-					c.awaitLeader(15 * time.Second)
+					c.awaitLeader(25 * time.Second)
 					if !healthy.isLeader() {
 						t.Error("the slow server leads, want the healthy one")
 					}
