@@ -28,7 +28,8 @@ ENV TMPDIR=/data
 ENV PERMITD_LISTEN=:7707
 VOLUME /data
 EXPOSE 7707
-# Docker Swarm restarts what fails this check. In an outage of Redis, that would cost the server its memory of the leases.
+# Docker Swarm restarts what fails this check. So it fails if the server hangs, but not in an outage of Redis, when a
+# restart would cost the server its memory of the leases.
 # Six retries outlast a reconnect storm, in which a check over TLS queues with the handshakes of clients.
 HEALTHCHECK --interval=10s --timeout=6s --retries=6 --start-period=10s CMD ["/permitd", "health", "--live"]
 ENTRYPOINT ["/permitd"]

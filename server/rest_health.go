@@ -26,13 +26,20 @@ type health struct {
 // healthz is the liveness check, for a supervisor that restarts the process.
 //
 //	@Summary		Check that the process works
-//	@Description	Answers 200 while the process works. Use it to decide on a restart.
+//	@Description	Use it to decide on a restart. It answers 503 only if the server's loop, which decides on all \
+//	@Description	requests, has hung for 30 seconds. An outage of the nodes does not make it fail.
 //	@ID				healthz
 //	@Tags			health
 //	@Produce		json,plain
 //	@Success		200	{object}	health
+//	@Failure		503	{object}	api.Problem	"no_leader"
 //	@Router			/healthz [get]
 func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+	if s.Hung() {
+		p := api.NewProblem(api.KindNoLeader, "")
+		p.Detail = "this server hangs, and has decided nothing for 30 seconds; see /docs/operating#health-checks"
+		return p
+	}
 	return s.sendHealth(w, r, "ok")
 }
 

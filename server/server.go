@@ -368,6 +368,9 @@ func (s *Server) awaitReady(ctx context.Context) error {
 // returns the reason.
 func (s *Server) Failed() <-chan struct{} { return s.engine.Failed() }
 
+// Hung reports that the server should be restarted; see [engine.Engine.Hung]. /healthz then answers 503.
+func (s *Server) Hung() bool { return s.engine.Hung() }
+
 // Leads reports whether this server is the leader at the moment.
 func (s *Server) Leads() bool {
 	leader, _ := s.engine.Leader()

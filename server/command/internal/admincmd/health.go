@@ -53,7 +53,7 @@ func NewHealth() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&live, "live", false, "once the server has been ready, fail only if it does not answer")
+	cmd.Flags().BoolVar(&live, "live", false, "once the server has been ready, fail only if it hangs or does not answer")
 	r.AddConnectionFlags(cmd)
 	return cmd
 }

@@ -253,7 +253,9 @@ func (s *serveOptions) serveUntilStopped(
 		case err := <-served:
 			return cli.ExitWith(cli.ExitInternal, fmt.Errorf("serving ended: %w", err))
 		case <-watchdog:
-			notifySystemd(daemon.SdNotifyWatchdog)
+			if !srv.Hung() {
+				notifySystemd(daemon.SdNotifyWatchdog)
+			}
 		}
 	}
 }
