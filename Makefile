@@ -103,13 +103,14 @@ mutate: ## put faults into the rules, the protocol, the nodes' scripts and the G
 	@.ci/tools.sh core
 	$(GO) test -count=1 -timeout 0 -p 1 -tags mutate -run '^TestMutants$$/($(MUTANTS))' ./engine/semaphore ./engine/quorum ./engine/redisnode ./engine/internal/mutation
 
-chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, run the tables of losses of data and of moves, and check what clients were told
+chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, run the tables of losses of data, of moves and of sick servers, and check what clients were told
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -rtt=40ms -leases=20000
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -mixed
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Nobody -time=$(CHAOSTIME) -one-redis
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=NoLoss -all-losses -parallel=8 -slack=15s
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=RollingMove -all-moves -parallel=4
+	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/chaos -run=Sick -all-sicknesses -parallel=8
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/linearizability -kills -rounds=90 -seed=$$$$
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=Restarted -clients=200 -time=$(CHAOSTIME)
 	$(GO) test -count=1 -timeout 0 -v ./deploy/tests/conformance -run=AccountedFor -time=$(CHAOSTIME)

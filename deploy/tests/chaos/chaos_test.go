@@ -12,6 +12,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"regexp"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/deploy/internal/relay"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/server/client"
 )
@@ -57,6 +59,7 @@ type world struct {
 	workMu   sync.Mutex // workMu is held during a step of work.
 
 	entrances  []string // the names of the nodes
+	scheme     string   // scheme begins their URLs.
 	emptied    int      // the last node that lost its data
 	anyEmptied bool     // anyEmptied says that some node has lost its data.
 }
@@ -123,7 +126,7 @@ func newWorld(t *testing.T) *world {
 			t.Error(err)
 		}
 	})
-	return &world{t: t, dir: dir, began: time.Now()}
+	return &world{t: t, dir: dir, began: time.Now(), scheme: "redis"}
 }
 
 // startOnThreeNodes starts all processes.
@@ -154,6 +157,8 @@ func (w *world) startNodes(count, users int, args ...string) {
 			from[name] = w.newLink(fmt.Sprintf("%s-node%d", name, i), node.Addr)
 		}
 		// All replicas must be told the same addresses of the nodes. They say who they are when they log in.
+		// Sentinels do not log in, and share one link.
+		from[""] = &link{Relay: relay.New(node.Addr, net.Dial)}
 		linkOfUser := func(first []byte) *link { return from[string(user.Find(first))] }
 		w.entrances = append(w.entrances, w.entrance(linkOfUser))
 	}
@@ -164,7 +169,7 @@ func (w *world) addReplica() *replica {
 	i := len(w.replicas)
 	var urls []string
 	for _, at := range w.entrances {
-		urls = append(urls, fmt.Sprintf("redis://replica%d:secret@%s", i, at))
+		urls = append(urls, fmt.Sprintf("%s://replica%d:secret@%s", w.scheme, i, at))
 	}
 	r := w.newReplica(i, urls...)
 	w.replicas = append(w.replicas, r)

@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"bytes"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,8 @@ type link struct {
 	// requests and responses are locked for writing while that direction is silent.
 	requests, responses sync.RWMutex
 	isSlow              atomic.Bool
+	// resetAt, if set, ends each connection on which these bytes are sent.
+	resetAt atomic.Pointer[[]byte]
 }
 
 // fromClients begins the names of the links that clients take.
@@ -61,7 +64,13 @@ func (l *link) carry(client net.Conn, first []byte) {
 
 // copy closes both connections at the end of one.
 func (l *link) copy(to, from net.Conn, flow *sync.RWMutex) {
-	latency.Copy(func(data []byte) error { return write(to, data, flow) }, from, func() time.Duration {
+	pass := func(data []byte) error {
+		if trigger := l.resetAt.Load(); trigger != nil && flow == &l.requests && bytes.Contains(data, *trigger) {
+			return net.ErrClosed
+		}
+		return write(to, data, flow)
+	}
+	latency.Copy(pass, from, func() time.Duration {
 		if l.isSlow.Load() {
 			return (*rtt + congestion) / 2
 		}
