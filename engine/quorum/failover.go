@@ -82,7 +82,11 @@ func (l *link) watchLeader(record Record) {
 
 // NoteCaller records that a caller has just reached this replica. Of two replicas that cannot reach each other, one
 // that callers reach ends up leading. It never blocks.
-func (r *Replica) NoteCaller() { r.hasCaller.Store(true) }
+func (r *Replica) NoteCaller() {
+	if !r.hasCaller.Load() { // A store for each request would make the cores contend for its cache line.
+		r.hasCaller.Store(true)
+	}
+}
 
 // mayChallenge reports whether this replica may replace a living leader that no replica reaches. The caller must hold
 // Replica.mu.

@@ -401,6 +401,9 @@ func TestAMoveThatWasReplacedOpensNoOutdatedCopy(t *testing.T) {
 			}
 			_ = quorum.Move(t.Context(), first(killedAfter(changes))) // It may fail with errKilled.
 			replaceable = move(oldPrefix.subset("a"), oldPrefix, nil) == nil
+			if !replaceable && changes == 0 {
+				t.Fatal("the second move was refused although the first had changed nothing, want it to succeed")
+			}
 			if !replaceable {
 				return
 			}

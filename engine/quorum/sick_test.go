@@ -114,19 +114,21 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s, with %d nodes", test.name, nodes), func(t *testing.T) {
+				const observed = 15 * time.Second
 				var pauses []time.Duration
 				for range sickRuns {
 					testenv.VirtualTime(t, func(t *testing.T) {
 						c := newSlowCluster(t, nodes, leasesOf(1))
 						test.play(c)
 
-						pauses = append(pauses, c.longestPause(15*time.Second))
+						pauses = append(pauses, c.longestPause(observed))
 					})
 				}
 
 				slices.Sort(pauses)
-				if pauses[sickRuns/2] > test.pauseMax {
-					t.Errorf("commits paused for %v, want a median of at most %v", pauses, test.pauseMax)
+				if pauses[sickRuns/2] > test.pauseMax || slices.Max(pauses) >= observed {
+					t.Errorf("commits paused for %v, want a median of at most %v, and an end of each pause within %v",
+						pauses, test.pauseMax, observed)
 				}
 			})
 		}
@@ -154,7 +156,8 @@ func TestAHealthyServerOutbidsTheRetriesOfASickOne(t *testing.T) {
 // A node that keeps dropping out makes the leader take a new term every second. The leader commits in each of them, so
 // those terms are no retries.
 func TestALeaderThatKeepsTakingNewTermsStays(t *testing.T) {
-	for _, followerDistance := range []time.Duration{time.Millisecond, 400 * time.Millisecond} {
+	const ms = time.Millisecond
+	for _, followerDistance := range []time.Duration{ms, 400 * ms, 700 * ms, 800 * ms, 850 * ms, 900 * ms} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, leasesOf(1))
 			c.addFollower("follower").setFault(latency(followerDistance, 0))
