@@ -205,9 +205,11 @@ func completeBody(doc *openapi3.T, op *openapi3.Operation) {
 		activate.Description = "A request to activate a stored version of a policy."
 		doc.Components.Schemas["activateRequest"] = activate.NewRef()
 		body.Content["application/json"].Schema = openapi3.NewSchemaRef("#/components/schemas/activateRequest", activate)
-		// The server tells the two bodies apart by their content. OpenAPI Generator takes the parameter's type from the
-		// first media type, so without this one its Python and TypeScript clients could upload no module.
-		body.Content["*/*"] = openapi3.NewMediaType().WithSchema(openapi3.NewSchema())
+		// OpenAPI Generator takes the parameter's type from the first media type, which is this one. The format byte
+		// gives string in Go, and bytes or str in Python: see server/RATIONALE.md.
+		either := openapi3.NewBytesSchema()
+		either.Description = "Either body as it is, without base64. The JSON may be quoted as a JSON string."
+		body.Content["*/*"] = openapi3.NewMediaType().WithSchema(either)
 		return
 	}
 	schema := body.Content.Get("application/json")

@@ -2,6 +2,7 @@ package tests
 
 import (
 	"bufio"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"net"
@@ -74,6 +75,26 @@ func TestWhatIsNoPolicyIsRefusedWithItsReason(t *testing.T) {
 
 	// This server runs no policies.
 	servertest.Serve(t).ExpectStatus(404, "GET", "/v1/policies", "")
+}
+
+// A generated Python client takes the JSON as a string, and encodes that string as JSON.
+func TestAVersionIsActivatedByJSONInsideAJSONString(t *testing.T) {
+	t.Parallel()
+	s := servertest.ServePolicies(t)
+	const gold, customSection = "/v1/policies/gold", "\x00\x02\x01x"
+	first := fmt.Sprintf("%x", sha256.Sum256([]byte(servertest.Gold(t))))
+	s.ExpectStatus(201, "PUT", gold, servertest.Gold(t))
+	s.ExpectStatus(200, "PUT", gold, servertest.Gold(t)+customSection)
+	quoted := `"{\"sha256\": \"` + first + `\"}"`
+
+	s.ExpectStatus(400, "PUT", gold+"?dry_run=true", quoted)
+	s.ExpectStatus(400, "PUT", gold, `"{\"sha256\":"`)
+	s.ExpectStatus(422, "PUT", gold, `"`+first+`"`)
+	s.ExpectStatus(200, "PUT", gold, quoted, "Content-Type: application/json")
+
+	if s.ExpectStatus(200, "GET", gold, "", "Accept: application/wasm") != servertest.Gold(t) {
+		t.Error("got the second module as the active one, want the first")
+	}
 }
 
 func TestAModuleInAMultipartFormIsToldHowToUpload(t *testing.T) {

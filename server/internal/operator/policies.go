@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -152,7 +153,7 @@ func (op *Handlers) PutPolicy(w http.ResponseWriter, r *http.Request, who *auth.
 	if err != nil {
 		return err
 	}
-	if text := params.Trim(body); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
+	if text := unquoted(params.Trim(body)); bytes.HasPrefix(text, []byte("{")) { // This is JSON: a module begins with \0asm.
 		if q.DryRun {
 			return api.BadRequest("dry_run",
 				"dry_run applies only to an upload; a stored version has already been checked")
@@ -190,6 +191,16 @@ func (op *Handlers) PutPolicy(w http.ResponseWriter, r *http.Request, who *auth.
 		status = http.StatusCreated
 	}
 	return op.reportActivation(w, r, status, "uploaded", &put, who)
+}
+
+// unquoted returns the content of a body that is a JSON string, and any other body as it is. Generated clients in
+// Python and TypeScript send the JSON that names a version as such a string.
+func unquoted(body []byte) []byte {
+	var content string
+	if json.Unmarshal(body, &content) != nil {
+		return body
+	}
+	return params.Trim([]byte(content))
 }
 
 // checkPolicy answers the dry run of an upload. A module that would become active must also accept the configurations

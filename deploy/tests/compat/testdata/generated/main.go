@@ -60,28 +60,29 @@ func main() {
 	expect(status.InUse == 0, status)
 	err = json.Unmarshal([]byte(`{"id":"a","state":"released","weight":0,"of_a_later_release":1}`), new(api.Released))
 	expect(err == nil, err)
-	rollBack(ctx, c)
+	uploadAndRollBack(ctx, c)
 }
 
-// rollBack uploads two versions of a policy, and activates the first again. The generated client encodes each body
-// as JSON, so the uploads use plain HTTP.
-func rollBack(ctx context.Context, c *api.APIClient) {
-	upload := func(name string) string {
-		module, err := os.Open("../../../policies/guests/c/" + name)
+// uploadAndRollBack sends both kinds of body that PutPolicy takes. Each is a string, as in the client of 0.19.
+func uploadAndRollBack(ctx context.Context, c *api.APIClient) {
+	put := func(body string) string {
+		policy, _, err := c.PoliciesAPI.PutPolicy(ctx, "trial").Body(body).Execute()
 		expect(err == nil, err)
-		request, err := http.NewRequest(http.MethodPut, os.Args[1]+"/v1/policies/trial", module)
-		expect(err == nil, err)
-		response, err := http.DefaultClient.Do(request)
-		expect(err == nil, err)
-		defer response.Body.Close()
-		var policy api.Policy
-		err = json.NewDecoder(response.Body).Decode(&policy)
-		expect(err == nil, err)
+		// The document leaves out these deprecated fields of a policy.
+		for _, field := range []string{"abi", "here", "here_rev", "report", "sha256"} {
+			delete(policy.AdditionalProperties, field)
+		}
+		allDeclared(reflect.ValueOf(policy))
 		return policy.Versions[0].Sha256
 	}
+	upload := func(name string) string {
+		module, err := os.ReadFile("../../../policies/guests/c/" + name)
+		expect(err == nil, err)
+		return put(string(module))
+	}
 	first, second := upload("starter.wasm"), upload("size.wasm")
-	restored := must(c.PoliciesAPI.PutPolicy(ctx, "trial").Body(api.NewActivateRequest(first)).Execute())
-	expect(second != first && restored.Versions[0].Sha256 == first, restored)
+	restored := put(`{"sha256":"` + first + `"}`)
+	expect(second != first && restored == first, restored)
 }
 
 func must[T any](v T, _ *http.Response, err error) T {
