@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/tidwall/btree"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // workload runs clients against a State in virtual time, and stands in for the leader and the nodes. A test calls
@@ -58,6 +60,7 @@ func fewSeeds() uint64 { return 1 + simSeeds.Count/5 }
 
 // eachSeed runs simulate for the given number of seeds, each in a subtest that is named after its seed.
 func eachSeed(t *testing.T, seeds uint64, simulate func(t *testing.T, random dice)) {
+	testenv.Seeded(t)
 	t.Parallel()
 	for offset := range seeds {
 		seed := simSeeds.First + offset

@@ -25,6 +25,7 @@ func SeedFlags(pkg string, first uint64, count int) *SeedRange {
 // Run runs a concurrent simulation once for each seed, in subtests with names such as "seed=7". A subtest that fails
 // logs the command that repeats it.
 func (r *SeedRange) Run(t *testing.T, simulate func(t *testing.T, seed uint64)) {
+	Seeded(t)
 	name := t.Name()
 	for n := range r.Count {
 		seed := r.First + n

@@ -133,16 +133,29 @@ func Racing() bool {
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
+// simulationPrefix begins the name of each test that `make sim` runs.
+const simulationPrefix = "TestSimulation"
+
+func hasFewerSeeds() bool { return os.Getenv("TESTENV_SIZE") == "core" || Racing() }
+
 // Seeds is the default number of seeds of a simulation: usual, or a fifth of it in `make test` and under the race
-// detector.
+// detector. A test that uses these seeds must be named TestSimulation…, or call [Seeded].
 func Seeds(usual int) int {
-	if os.Getenv("TESTENV_SIZE") != "core" && !Racing() {
+	if !hasFewerSeeds() {
 		return usual
 	}
-	if err := noteDeferred(".*"); err != nil { // Any test of the package may use the seeds.
+	if err := noteDeferred(simulationPrefix + ".*"); err != nil {
 		panic("testenv: " + err.Error())
 	}
 	return usual / 5
+}
+
+// Seeded declares that the test uses [Seeds], so that CI repeats it with all seeds. [SeedRange.Run] calls it.
+func Seeded(t testing.TB) {
+	t.Helper()
+	if test, _, _ := strings.Cut(t.Name(), "/"); hasFewerSeeds() && !strings.HasPrefix(test, simulationPrefix) {
+		NoError(t, noteDeferred(test))
+	}
 }
 
 // Missing skips the test for lack of something that [Need] cannot look for, such as "root" or "Java 17".

@@ -91,7 +91,7 @@ func TestWhatIsLeftOutIsReportedAndFailsInCIUnlessItBelongsToALargerSize(t *test
 	}
 }
 
-func TestASubtestDefersItsWholeTestAndFewerSeedsDeferThePackage(t *testing.T) {
+func TestASubtestDefersItsWholeTestAndFewerSeedsDeferTheSimulations(t *testing.T) {
 	deferred := TempFile(t, "")
 	t.Setenv("TESTENV_DEFERRED", deferred)
 	t.Setenv("TESTENV_SIZE", "core")
@@ -99,8 +99,20 @@ func TestASubtestDefersItsWholeTestAndFewerSeedsDeferThePackage(t *testing.T) {
 	t.Run("subtest", func(t *testing.T) { record(t, Slow) })
 	Seeds(50)
 
-	want := self + " " + t.Name() + "\n" + self + " .*\n"
+	want := self + " " + t.Name() + "\n" + self + " TestSimulation.*\n"
 	if got := string(must(os.ReadFile(deferred))); got != want {
+		t.Errorf("got the deferred tests %q, want %q", got, want)
+	}
+}
+
+func TestATestWithFewerSeedsDefersItself(t *testing.T) {
+	deferred := TempFile(t, "")
+	t.Setenv("TESTENV_DEFERRED", deferred)
+	t.Setenv("TESTENV_SIZE", "core")
+
+	(&SeedRange{Count: 2}).Run(t, func(*testing.T, uint64) {})
+
+	if got, want := string(must(os.ReadFile(deferred))), self+" "+t.Name()+"\n"; got != want {
 		t.Errorf("got the deferred tests %q, want %q", got, want)
 	}
 }
