@@ -3,6 +3,7 @@ package semaphore
 import (
 	"maps"
 	"slices"
+	"testing"
 	"time"
 )
 
@@ -11,6 +12,23 @@ import (
 //
 // Say 2 of 4 GPUs are free, and a job waits for 3 GPUs and the licence, whose holder has the other 2. That job needs 1
 // free GPU. So a later job for 2 GPUs may wait, but one for 1 GPU must start.
+
+// Correct rules leave the oracle nothing to find. So this test adds a job that the State has never seen, as if the
+// State had lost it.
+func TestTheIdlenessOracleReportsAWaiterThatFitsAndHasNoExcuse(t *testing.T) {
+	w := newSteadyLoad(t, newDice(0))
+	w.put("gpu", Definition{Limit: 2})
+	w.add(stream{name: "holder", wants: "gpu", workers: 1, hold: time.Hour})
+	w.run(time.Minute)
+	request := Acquire{Wants: []Want{{Semaphore: "gpu", Permits: 1}}}
+	w.waiting = append(w.waiting, &steadyJob{stream: &stream{name: "lost"}, request: request, since: w.now})
+
+	found := w.findSymptoms(w.state.semaphores.Values())
+
+	if found[symptom{"idleness", "gpu"}] != patience {
+		t.Errorf("got the symptoms %v, want the idleness of gpu, which may last for %v", found, patience)
+	}
+}
 
 // idlesWithoutExcuse reports whether a job waits for sem although it should have started.
 func (w *steadyLoad) idlesWithoutExcuse(sem *semaphore) (idles bool) {
