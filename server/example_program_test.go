@@ -14,6 +14,7 @@ import (
 func TestTheExampleUploadsAPolicyAsAProgramOfItsOwn(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
+	testenv.DependOn(t, "..") // Only subprocesses read the program's packages and starter.wasm.
 	const mainFunction = `func main() {
 	if len(os.Args) > 1 {
 		self, _ := os.Executable()
