@@ -122,15 +122,22 @@ func connectionFailure(err error) string {
 const lookUpTimeout = 2 * time.Second
 
 // ExplainUnknownName rewords the error unknown_semaphore of a request for permits, in place. The likely spelling comes
-// first, because creating a mistyped name would let two jobs run under two locks.
+// first, because creating a mistyped name would let two jobs run under two locks. It also corrects the advice for a
+// name that --limit has failed to create.
 func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Client, request *client.Request, err error) {
 	p, ok := errors.AsType[*client.Problem](err)
-	if !ok || p.Kind != client.KindUnknownSemaphore {
+	if !ok {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
+	defer cancel()
+	if p.Kind == client.KindWeightExceedsLimit && request.Limit > 0 {
+		adviseHigherLimit(ctx, c, p)
+	}
+	if p.Kind != client.KindUnknownSemaphore {
 		return
 	}
 	p.Detail = "there is no semaphore " + p.Semaphore
-	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
-	defer cancel()
 	meant := likelyArguments(p.Semaphore, cmd.Flags().Args())
 	if cmd.Name() == "consume" {
 		meant = cmp.Or(likelyCost(ctx, c, p.Semaphore, cmd.Flags().Args()), meant)
@@ -145,6 +152,14 @@ func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Clien
 		needs = "--rate, such as --rate 10/s"
 	}
 	p.Detail += "\npermitd ls lists the semaphores; a new name needs " + needs
+}
+
+// adviseHigherLimit replaces the advice to look at a semaphore, if the refused request has not created that semaphore.
+func adviseHigherLimit(ctx context.Context, c *client.Client, p *client.Problem) {
+	if _, err := c.Semaphore(ctx, p.Semaphore); errors.Is(err, client.ErrUnknownSemaphore) {
+		refusal, _, _ := strings.Cut(p.Detail, ", or see `")
+		p.Detail = refusal + ", or raise --limit"
+	}
 }
 
 var (
@@ -177,18 +192,20 @@ func argumentOf(name string, args []string) string {
 }
 
 // likelyCost returns how to write a name among the args of consume that looks like an amount to pay, or "". Examples
-// are "sms 500", "sms:500" and "llm tokens=500". Written as permits, the amount would not be charged.
+// are "500", "sms 500", "sms:500" and "llm tokens=500". Written as permits, the amount would not be charged.
 func likelyCost(ctx context.Context, c *client.Client, name string, args []string) string {
 	amount := argumentOf(name, args)
 	names := slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return arg == amount })
 	if part := nameWithCount.FindStringSubmatch(name); part != nil {
 		names, amount = append(names, part[1]), part[2]
 	}
+	var costs []string
 	if len(names) == 0 {
-		return ""
+		names = []string{"NAME"}
+	} else {
+		s, _ := c.Semaphore(ctx, names[len(names)-1]) // If this fails, the advice has a placeholder for the budget.
+		costs = lint.Costs(s.Definition)
 	}
-	s, _ := c.Semaphore(ctx, names[len(names)-1]) // If this fails, the advice has a placeholder for the budget.
-	costs := lint.Costs(s.Definition)
 	flag := strings.Join(names, " ") + " --cost "
 	_, amountErr := parse.Amount(amount)
 	switch {
