@@ -99,7 +99,7 @@ func (b *bench) baselineResults() []string {
 	}
 	source, err := baseline.Source()
 	b.check(err)
-	cmd := exec.Command("go", "run", "-C", source, "-buildvcs=false",
+	cmd := exec.Command("go", "run", "-C", source, baseline.BuildFlag(), "-buildvcs=false",
 		"./deploy/bench", "-time", b.length.String(), b.row)
 	cmd.Env = append(os.Environ(), asBaseline+"=1")
 	out, err := cmd.CombinedOutput()
