@@ -51,11 +51,11 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 		}
 	}
 	for name, proxy := range map[string]frontProxy{
-		"nginx.conf":   {start: startShippedNginx},
-		"haproxy.cfg":  {start: startShippedHAProxy, checksHealth: true},
+		"nginx.conf":       {start: startShippedNginx},
+		"haproxy.cfg":      {start: startShippedHAProxy, checksHealth: true},
 		"reverse-proxy.md": {start: startNginxOfTheManual},
-		"sign-in":      {start: startSignInMock},
-		"Apache":       {start: startApacheMock, hidesHangUps: true},
+		"sign-in":          {start: startSignInMock},
+		"Apache":           {start: startApacheMock, hidesHangUps: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

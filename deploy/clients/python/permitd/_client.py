@@ -1,8 +1,8 @@
 import asyncio
 import contextlib
 import functools
-import operator
 import math
+import operator
 import os
 import ssl
 import sys
