@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -231,7 +232,7 @@ func TestAFollowerPassesOnTheRateOfARequest(t *testing.T) {
 		n.start(t, "a", nodes, cfg)
 		follower := n.start(t, "b", nodes, cfg)
 		request := mutexRequest("sms", noWait)
-		request.Rate = &Budget{Amount: 10, Per: time.Hour}
+		request.Rate = &semaphore.Budget{Amount: 10, Per: time.Hour}
 
 		lease := requestLease(follower, request, notRenewed).awaitGrant(t)
 
