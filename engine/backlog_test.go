@@ -106,7 +106,7 @@ func TestAFollowerKeepsPausingWhileReceiptsCome(t *testing.T) {
 }
 
 // callTime is how long slowCalls makes each call to a node take.
-const callTime = 400 * time.Millisecond
+const callTime = 100 * time.Millisecond
 
 func slowCalls(_ context.Context, _ string, deliver func() error) error {
 	time.Sleep(callTime)
@@ -148,7 +148,7 @@ func TestNodesThatAreFarBehindAreABacklog(t *testing.T) {
 
 		caughtUp := e.Backlog()
 		checkPaused(t, "before the commit", caughtUp, true)
-		time.Sleep(4 * callTime)
+		time.Sleep(10 * callTime) // Polls and earlier writes come first.
 		checkPaused(t, "after the commit", caughtUp, false)
 		sendPings(e, 2*receiptsMax)
 		synctest.Wait()

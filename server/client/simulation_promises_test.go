@@ -35,8 +35,8 @@ type exception string
 const (
 	exceptDisconnect      exception = "release on disconnect"
 	exceptLateRenewal     exception = "A late renewal with a short `ttl`"
-	exceptLateSteadyState exception = "A late `steady-state`"
-	exceptNoReport        exception = "No server reports a forgotten lease"
+	exceptLateSteadyState exception = "A late FleetLock call"
+	exceptNoReport        exception = "Every server that knew of a lost lease"
 	exceptNoTTL           exception = "A forgotten lease has `ttl=0`"
 )
 
