@@ -254,7 +254,7 @@ func TestAllClientsAttachBeforeTheirWaitersAskAgain(t *testing.T) {
 				}
 			})
 		}), "")
-		a.request("anna", "full", request{Wait: "10m"})
+		a.request("anna", "full", request{Wait: "600000ms"})
 		testenv.Receive(t, "the waiter is queued", queued)
 		a.request("anna", "gpu", request{}).expect("granted")
 
