@@ -26,7 +26,7 @@ func (a *Acquire) validateRate() error {
 	case a.Rate == nil:
 		return nil
 	case len(a.Wants) > 1:
-		return invalid("rate", "is for one semaphore; to use several together, declare their rates")
+		return invalid("rate", "is for one semaphore; to use several together, declare their rates and leave it out")
 	case !budget.IsPlainRate(*a.Rate):
 		return invalid("rate", "must be an amount of 1 to 2^53 per 1ms to 366d, with a burst of at most 2^53")
 	}

@@ -188,7 +188,7 @@ var formObjects = map[string]struct {
 	expected string
 }{
 	"attr":            {"attributes", reflect.String, "a text for each attribute, as in attr.tenant=acme"},
-	"cost":            {"cost", reflect.Int64, "an integer for each budget, as in cost.tokens=12000"},
+	"cost":            {"cost", reflect.Int64, "an integer for each budget, as in cost.tokens=12000 or cost.requests=5"},
 	"used":            {"used", reflect.Int64, "an integer for each budget, as in used.tokens=12000"},
 	"share_overrides": {"share_overrides", reflect.Int, "an integer for each tenant, as in share_overrides.acme=3"},
 }

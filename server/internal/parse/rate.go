@@ -82,7 +82,7 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 	}
 	want := `a positive amount per duration, such as "500/1m", "2M/1h" or "0.5/s"`
 	if strings.Contains(period, "month") {
-		want += " (for a calendar month, use a quota)"
+		want += " (for a calendar month, use a quota, which needs a declaration; see /docs/rates#calendar-quotas)"
 	}
 	return 0, 0, &Error{text, want}
 }

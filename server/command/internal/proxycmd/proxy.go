@@ -226,7 +226,7 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 		Limit: r.Limit, Wait: r.Wait, TTL: r.TTL, Priority: r.Priority, Holder: semaphore.Holder{Name: r.Holder},
 	}
 	if r.Rate != "" && len(r.Also) > 0 {
-		return errors.New("--rate is for one semaphore; to use several together, declare their rates")
+		return errors.New("--rate is for one semaphore; to use several together, declare their rates and leave it out")
 	}
 	if sample.Rate, err = api.ReadRate(r.Rate); err != nil {
 		return err
