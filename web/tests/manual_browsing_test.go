@@ -56,11 +56,11 @@ func TestTheCopyButtonCopiesAFileWholeAndOfATranscriptOnlyTheCommands(t *testing
 	v.runScript(`void (navigator.clipboard.writeText = async text => window.copied = text)`)
 	blocks := blocksOf(readPage(t, "../docs/tutorial.md"))
 	script := blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "export.sh" })]
-	const consume = "permitd consume emails"
+	const consume = "permitd consume emails --rate 2/h"
 	for button, want := range map[string]string{
 		"pre:has(.language-console) + button": "permitd serve",
 		"pre:has(.language-sh) + button":      script.text,
-		"#limit-a-rate ~ div ~ div button":    consume + "\n" + consume + "\n" + consume + `; echo "exit $?"`,
+		"#limit-a-rate ~ div button":          consume + "\n" + consume + "\n" + consume + `; echo "exit $?"`,
 	} {
 		v.clickSelector(button)
 		if got := v.evalText("window.copied"); got != want {
