@@ -203,6 +203,7 @@ tests:
       - {series: 'permitd_proxy_local_fallback{instance="once"}', values: 0x11 1 0x90}
       - {series: 'permitd_proxy_requests_total{instance="once",outcome="local"}', values: 7x11 20 40x90}
       - {series: 'permitd_proxy_requests_total{instance="once",outcome="served"}', values: 0+9x99}
+      - {series: 'permitd_proxy_local_fallback{instance="dry"}', values: 0x99}
       - {series: 'permitd_proxy_requests_total{instance="dry",outcome="local"}', values: 0+9x99}
       - {series: 'permitd_proxy_dry_run{instance="dry"}', values: 1x99}
     promql_expr_test:
