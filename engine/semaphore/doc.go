@@ -54,7 +54,7 @@
 // request.go has the states of a request, and repetition.go lists what a caller gets that asks again. find.go finds a
 // semaphore by its name, and idle.go takes unused ones out of the memory.
 //
-// A request may create its semaphore with a limit or a rate, and may replace that rate (caller_rate.go).
+// A request may create its semaphore with a limit or a rate (wanted.go), and may replace that rate (caller_rate.go).
 //
 // A caller that can only poll leaves its request in the queue, and collects the lease with a later call (stay.go).
 //

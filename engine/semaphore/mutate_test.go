@@ -633,7 +633,7 @@ var planted = []struct {
 		[]suite{{Dir: ".", Run: "ACancelIsHonoured"}},
 	},
 	{
-		"a deleted template refuses its waiters after a failover", "request.go",
+		"a deleted template refuses its waiters after a failover", "wanted.go",
 		"&& a.Arrival == 0) {", "&& (MUTANT || a.Arrival == 0)) {",
 		[]suite{{Dir: ".", Run: "TestScripts/templates"}},
 	},
