@@ -6,6 +6,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,6 +89,68 @@ func TestACallOutlastsOnePauseAndAllItsTriesAreBounded(t *testing.T) {
 
 				if took := time.Since(began); faultKind(a) != c.wantFault || took != c.wantTook {
 					t.Errorf("got %v after %v, want the fault %q after %v", a, took, c.wantFault, c.wantTook)
+				}
+			})
+		})
+	}
+}
+
+// slowModule delays each later call too. After a long call, an instance asks its module for a new function.
+type slowModule struct {
+	api.Module
+	work time.Duration
+}
+
+func (m slowModule) ExportedFunction(name string) api.Function {
+	return delayedCall{Function: m.Module.ExportedFunction(name), work: m.work}
+}
+
+// The interpreter needs 132 ms for a call, so its four slots answer 30 calls a second. Say it went on at full speed
+// under a heavier load. On one core, the compiler would then take twice as long to end the faults.
+func TestAnOverloadedInterpreterLeavesTheCPUToTheCompiler(t *testing.T) {
+	for name, c := range map[string]struct {
+		calls           int
+		interval        time.Duration
+		wantFaults      bool
+		wantLateAnswers int32
+	}{
+		"a burst":          {calls: 40},
+		"a load that fits": {calls: 100, interval: 100 * time.Millisecond, wantLateAnswers: 51},
+		"an overload":      {calls: 1000, interval: 10 * time.Millisecond, wantFaults: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				const work, settled = 132 * time.Millisecond, 5 * time.Second
+				_, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: work}}, 20)...)
+				for _, i := range r.idle {
+					i.module = slowModule{i.module, work}
+				}
+				r.program.awaitsCompiler.Store(true)
+				began := time.Now()
+				var faults, lateAnswers atomic.Int32
+				var calls sync.WaitGroup
+
+				for range c.calls {
+					calls.Go(func() {
+						a := r.answer(&engine.Binding{}, &request{requested: 1, client: "ann"}, false)
+						if a.Fault != nil {
+							faults.Add(1)
+						} else if time.Since(began) > settled {
+							lateAnswers.Add(1)
+						}
+					})
+					time.Sleep(c.interval)
+				}
+				calls.Wait()
+
+				if got := faults.Load(); (got > 0) != c.wantFaults {
+					t.Errorf("got %d faults, want faults: %t", got, c.wantFaults)
+				}
+				if got := lateAnswers.Load(); got != c.wantLateAnswers {
+					t.Errorf("got %d answers after %v, want %d", got, settled, c.wantLateAnswers)
+				}
+				if a := r.answer(&engine.Binding{}, &request{requested: 1, client: "bob"}, false); a.Weight != 3 {
+					t.Errorf("another user got %v, want the weight 3", a)
 				}
 			})
 		})

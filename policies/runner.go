@@ -105,7 +105,7 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 			return faultAnswer(FaultBreakerOpen)
 		}
 		if !r.acquireSlot(suspect.slots, req) {
-			return faultAnswer(FaultOverloaded)
+			return r.overloaded(who)
 		}
 		defer releaseSlot(suspect.slots)
 	}
@@ -114,7 +114,7 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		slots = r.shadowSlots
 	}
 	if !r.acquireSlot(slots, req) {
-		return faultAnswer(FaultOverloaded)
+		return r.overloaded(who)
 	}
 	defer releaseSlot(slots)
 	allowed, probe := true, false  // A probe is the one call that an open breaker lets through as a test.
@@ -126,14 +126,13 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		return faultAnswer(FaultBreakerOpen)
 	}
 	timeout := timeoutOf(b)
-	if awaitsCompiler {
+	if awaitsCompiler && !probe { // With more time, a probe would close the breaker and let the overload back in.
 		timeout = max(timeout, TimeoutMax)
 	}
 	retryTimeout := !shadow // A shadow's timeout fails no request, so it is not worth twice the CPU time.
 	a := r.evaluateWithin(b, req, timeout, retryTimeout)
 	if a.Fault != nil {
-		suspectSlots := max(1, cap(r.slots)/2)
-		suspect = r.suspects.recordFault(who, suspectSlots)
+		suspect = r.recordFault(who)
 	}
 	timedOut := a.timedOut()
 	if a.Fault != nil && !timedOut {
@@ -147,6 +146,20 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		a.Fault = &Fault{Kind: FaultOverloaded}
 	}
 	return a
+}
+
+// overloaded returns the answer for a call that got no slot. While the module awaits the compiler, that counts as a
+// timeout for the caller's breaker, because an overloaded interpreter takes the CPU time that the compiler needs.
+func (r *runner) overloaded(who caller) Answer {
+	if who.awaitsCompiler {
+		r.recordFault(who).recordResult(time.Now(), true /* timedOut */, false /* probe */)
+	}
+	return faultAnswer(FaultOverloaded)
+}
+
+// recordFault makes a caller a suspect, who may use half of the slots.
+func (r *runner) recordFault(who caller) *suspect {
+	return r.suspects.recordFault(who, max(1, cap(r.slots)/2))
 }
 
 // notCompiledYet explains a fault that may end once the module is compiled.
