@@ -3,6 +3,7 @@ package policies
 import (
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -45,6 +46,16 @@ type suspect struct {
 	slots chan struct{}
 	// lastFault is guarded by suspects.mu.
 	lastFault time.Time
+	// refused counts the calls that have arrived at the open breaker. wouldOverload resets it.
+	refused atomic.Int64
+}
+
+// wouldOverload reports whether the calls that the breaker has refused since the last probe would have exceeded the
+// suspect's slots, if each had taken callTime.
+func (s *suspect) wouldOverload(callTime time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Duration(s.refused.Swap(0))*callTime > time.Duration(cap(s.slots))*s.openFor
 }
 
 // suspects is the set of one runner's suspects. The zero value is ready, and safe for concurrent use.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,52 +104,49 @@ func (m slowModule) ExportedFunction(name string) api.Function {
 	return delayedCall{Function: m.Module.ExportedFunction(name), work: m.work}
 }
 
-// The interpreter needs 132 ms for a call, so its four slots answer 30 calls a second. Say it went on at full speed
-// under a heavier load. On one core, the compiler would then take twice as long to end the faults.
-func TestAnOverloadedInterpreterLeavesTheCPUToTheCompiler(t *testing.T) {
+// The interpreter needs 132 ms for a call, so a suspect's two slots answer 15 calls a second. Ann's breaker has just
+// opened. If it closed under a heavier load, the compiler would get only half of a single core.
+func TestABreakerStaysOpenWhileItsCallerWouldOverloadTheInterpreter(t *testing.T) {
+	const ms = time.Millisecond
 	for name, c := range map[string]struct {
-		calls           int
-		interval        time.Duration
-		wantFaults      bool
-		wantLateAnswers int32
+		awaitsCompiler bool
+		// intervals has the time between Ann's calls, for 10 s each.
+		intervals []time.Duration
+		wantOpen  bool
 	}{
-		"a burst":          {calls: 40},
-		"a load that fits": {calls: 100, interval: 100 * time.Millisecond, wantLateAnswers: 51},
-		"an overload":      {calls: 1000, interval: 10 * time.Millisecond, wantFaults: true},
+		"a load that fits":      {awaitsCompiler: true, intervals: []time.Duration{100 * ms}},
+		"an overload":           {awaitsCompiler: true, intervals: []time.Duration{10 * ms}, wantOpen: true},
+		"an overload that ends": {awaitsCompiler: true, intervals: []time.Duration{10 * ms, 900 * ms, 900 * ms, 900 * ms}},
+		"compiled code":         {intervals: []time.Duration{10 * ms}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
-				const work, settled = 132 * time.Millisecond, 5 * time.Second
-				_, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: work}}, 20)...)
+				const work = 132 * ms
+				_, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: work}}, 4)...)
 				for _, i := range r.idle {
 					i.module = slowModule{i.module, work}
 				}
-				r.program.awaitsCompiler.Store(true)
-				began := time.Now()
-				var faults, lateAnswers atomic.Int32
+				r.program.awaitsCompiler.Store(c.awaitsCompiler)
+				ann := r.suspects.recordFault(caller{user: "ann", awaitsCompiler: c.awaitsCompiler}, 2)
+				openBreaker(&ann.breaker, time.Now())
+				call := func(user string) Answer {
+					return r.answer(&engine.Binding{Timeout: 200 * ms}, &request{requested: 1, client: user}, false)
+				}
 				var calls sync.WaitGroup
+				defer calls.Wait()
 
-				for range c.calls {
-					calls.Go(func() {
-						a := r.answer(&engine.Binding{}, &request{requested: 1, client: "ann"}, false)
-						if a.Fault != nil {
-							faults.Add(1)
-						} else if time.Since(began) > settled {
-							lateAnswers.Add(1)
-						}
-					})
-					time.Sleep(c.interval)
+				for _, interval := range c.intervals {
+					for range 10 * time.Second / interval {
+						calls.Go(func() { call("ann") })
+						time.Sleep(interval)
+					}
 				}
-				calls.Wait()
 
-				if got := faults.Load(); (got > 0) != c.wantFaults {
-					t.Errorf("got %d faults, want faults: %t", got, c.wantFaults)
+				if got := ann.refuses(time.Now()); got != c.wantOpen {
+					t.Errorf("Ann's breaker is open: %t, want %t", got, c.wantOpen)
 				}
-				if got := lateAnswers.Load(); got != c.wantLateAnswers {
-					t.Errorf("got %d answers after %v, want %d", got, settled, c.wantLateAnswers)
-				}
-				if a := r.answer(&engine.Binding{}, &request{requested: 1, client: "bob"}, false); a.Weight != 3 {
-					t.Errorf("another user got %v, want the weight 3", a)
+				if a := call("bob"); a.Weight != 3 {
+					t.Errorf("Bob got %v, want the weight 3", a)
 				}
 			})
 		})

@@ -92,7 +92,8 @@
 // until the policies have been read again. A waiter's server resends the decision to the next leader.
 //
 // P6. A new leader or one pause gives a correct policy no final fault. While program.awaitsCompiler is set, a timeout
-// or TooDeep becomes FaultNotLoaded, and counts for a separate breaker. An enforced call that times out is repeated.
+// or TooDeep becomes FaultNotLoaded, and counts for a separate breaker. That breaker stays open after a good probe only
+// if its own caller sends more than the interpreter could answer. An enforced call that times out is repeated.
 //
 // P7. The rewriting keeps the meaning. Its checks leave the stack unchanged, and the module cannot name the added
 // global or locals.

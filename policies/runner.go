@@ -102,10 +102,11 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 	suspect := r.suspects.find(who) // It is nil unless the caller has had a fault lately.
 	if suspect != nil {
 		if suspect.refuses(time.Now()) {
+			suspect.refused.Add(1)
 			return faultAnswer(FaultBreakerOpen)
 		}
 		if !r.acquireSlot(suspect.slots, req) {
-			return r.overloaded(who)
+			return faultAnswer(FaultOverloaded)
 		}
 		defer releaseSlot(suspect.slots)
 	}
@@ -114,7 +115,7 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		slots = r.shadowSlots
 	}
 	if !r.acquireSlot(slots, req) {
-		return r.overloaded(who)
+		return faultAnswer(FaultOverloaded)
 	}
 	defer releaseSlot(slots)
 	allowed, probe := true, false  // A probe is the one call that an open breaker lets through as a test.
@@ -126,19 +127,22 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		return faultAnswer(FaultBreakerOpen)
 	}
 	timeout := timeoutOf(b)
-	if awaitsCompiler && !probe { // With more time, a probe would close the breaker and let the overload back in.
+	if awaitsCompiler {
 		timeout = max(timeout, TimeoutMax)
 	}
 	retryTimeout := !shadow // A shadow's timeout fails no request, so it is not worth twice the CPU time.
 	a := r.evaluateWithin(b, req, timeout, retryTimeout)
 	if a.Fault != nil {
-		suspect = r.recordFault(who)
+		suspectSlots := max(1, cap(r.slots)/2)
+		suspect = r.suspects.recordFault(who, suspectSlots)
 	}
 	timedOut := a.timedOut()
 	if a.Fault != nil && !timedOut {
 		suspect.recordCrash(time.Now())
 	} else if suspect != nil {
-		suspect.recordResult(time.Now(), timedOut, probe)
+		// An overloaded interpreter would take the CPU time that the compiler needs to end the overload.
+		staysOpen := probe && awaitsCompiler && suspect.wouldOverload(time.Duration(a.EvaluateNS))
+		suspect.recordResult(time.Now(), timedOut || staysOpen, probe)
 	}
 	if awaitsCompiler && a.Fault.mayComeFromInterpreter() {
 		a.Fault = &Fault{FaultNotLoaded, notCompiledYet}
@@ -146,20 +150,6 @@ func (r *runner) answer(b *engine.Binding, req *request, shadow bool) Answer {
 		a.Fault = &Fault{Kind: FaultOverloaded}
 	}
 	return a
-}
-
-// overloaded returns the answer for a call that got no slot. While the module awaits the compiler, that counts as a
-// timeout for the caller's breaker, because an overloaded interpreter takes the CPU time that the compiler needs.
-func (r *runner) overloaded(who caller) Answer {
-	if who.awaitsCompiler {
-		r.recordFault(who).recordResult(time.Now(), true /* timedOut */, false /* probe */)
-	}
-	return faultAnswer(FaultOverloaded)
-}
-
-// recordFault makes a caller a suspect, who may use half of the slots.
-func (r *runner) recordFault(who caller) *suspect {
-	return r.suspects.recordFault(who, max(1, cap(r.slots)/2))
 }
 
 // notCompiledYet explains a fault that may end once the module is compiled.
