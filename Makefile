@@ -92,7 +92,7 @@ sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the 
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulationOfPromises' ./server/client -sim.seeds=$$(( ($(SEEDS) + 9) / 10 ))
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' ./server/internal/watch -sim.seeds=$$(( ($(SEEDS) + 9) / 10 ))
 
-replay: ## try schedules for SEED=7 of TEST=TestSimulation in PACKAGE=./engine/quorum or ./engine until one fails; SCHEDULE=3 repeats one exactly
+replay: ## repeat a failed simulation exactly; needs the PACKAGE, TEST and SEED that the failure prints
 	@$(GO) run ./deploy/tests/replay -package='$(PACKAGE)' -test='$(or $(TEST),TestSimulation)' -seed='$(SEED)' \
 		$(if $(SCHEDULES),-schedules='$(SCHEDULES)') $(if $(SCHEDULE),-schedule='$(SCHEDULE)')
 

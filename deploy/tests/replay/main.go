@@ -15,29 +15,33 @@ import (
 	"io"
 	"log"
 	"os"
+	"strconv"
+	"strings"
 )
 
 // simulation is one seed of one test.
 type simulation struct {
-	pkg, test string
-	seed      uint64
+	pkg, test, seed string
 }
 
 const usage = `usage: make replay PACKAGE=./engine/quorum TEST=TestSimulation SEED=7 [SCHEDULES=100 | SCHEDULE=3]
-PACKAGE is ./engine or ./engine/quorum. SCHEDULES is how many schedules to try, and SCHEDULE repeats one.`
+SCHEDULES is how many schedules to try, and SCHEDULE repeats one. Schedules count from 1.`
 
 func main() {
 	log.SetFlags(0)
 	var sim simulation
 	flag.StringVar(&sim.pkg, "package", "", "the package of the simulation")
 	flag.StringVar(&sim.test, "test", "", "the name of the simulation")
-	flag.Uint64Var(&sim.seed, "seed", 0, "the seed of the simulation")
+	flag.StringVar(&sim.seed, "seed", "", "the seed of the simulation")
 	schedules := flag.Uint64("schedules", 100, "how many schedules to try, from 1 on")
 	schedule := flag.Uint64("schedule", 0, "the only schedule to run; 0 tries several")
 	flag.Usage = func() { log.Print(usage) }
 	flag.Parse()
-	if (sim.pkg != "./engine" && sim.pkg != "./engine/quorum") || sim.test == "" || *schedules == 0 {
-		log.Fatal(usage)
+	if err := sim.check(); err != nil {
+		log.Fatalf("%v\n%s", err, usage)
+	}
+	if *schedules == 0 {
+		log.Fatal("SCHEDULES must be at least 1")
 	}
 
 	ctx := context.Background()
@@ -57,10 +61,25 @@ func main() {
 	}
 }
 
+// check returns an error that names the wrong variable of `make replay`.
+func (sim simulation) check() error {
+	if sim.pkg != "./engine" && sim.pkg != "./engine/quorum" {
+		return fmt.Errorf("PACKAGE is %q, but must be ./engine or ./engine/quorum", sim.pkg)
+	}
+	// With another seed, the name of a subtest would match nothing, and its parent would pass.
+	if sim.test == "" || strings.Contains(sim.test, "/") {
+		return fmt.Errorf("TEST is %q, but must be the name of a test without its subtest", sim.test)
+	}
+	if _, err := strconv.ParseUint(sim.seed, 10, 64); err != nil {
+		return fmt.Errorf("SEED is %q, but must be the number after seed= in the failure", sim.seed)
+	}
+	return nil
+}
+
 // args returns the arguments of the test binary. They are the same in a search and in a repetition, because any
 // difference could change the course of the run.
 func (sim simulation) args() []string {
-	return []string{"-test.v", "-test.run=^" + sim.test + "$", "-sim.seeds=1", fmt.Sprint("-sim.seed=", sim.seed)}
+	return []string{"-test.v", "-test.run=^" + sim.test + "$", "-sim.seeds=1", "-sim.seed=" + sim.seed}
 }
 
 // runner runs the simulation with a schedule. It returns errFailed if the simulation fails.
@@ -84,7 +103,7 @@ func (sim simulation) try(run runner, schedule uint64, output io.Writer) error {
 	var trace bytes.Buffer
 	switch err := run(schedule, io.MultiWriter(output, &trace)); {
 	case errors.Is(err, errFailed):
-		command := fmt.Sprintf("make replay PACKAGE=%s TEST=%s SEED=%d SCHEDULE=%d", sim.pkg, sim.test, sim.seed, schedule)
+		command := fmt.Sprintf("make replay PACKAGE=%s TEST=%s SEED=%s SCHEDULE=%d", sim.pkg, sim.test, sim.seed, schedule)
 		return fmt.Errorf("%w with schedule %d. This repeats the run:\n%s", err, schedule, command)
 	case err != nil:
 		return fmt.Errorf("schedule %d: %w", schedule, err)

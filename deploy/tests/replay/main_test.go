@@ -13,7 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-var seedSeven = simulation{pkg: "./engine", test: "TestSimulation", seed: 7}
+var seedSeven = simulation{pkg: "./engine", test: "TestSimulation", seed: "7"}
 
 func TestASearchShowsOnlyTheFirstFailureAndHowToRepeatIt(t *testing.T) {
 	failsFromThree := func(schedule uint64, output io.Writer) error {
@@ -47,6 +47,19 @@ func TestAMisspelledSimulationDoesNotPass(t *testing.T) {
 
 	if want := "./engine has no test TestSimulation"; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got the error %v, want %q", err, want)
+	}
+}
+
+func TestAWrongVariableIsNamed(t *testing.T) {
+	testenv.NoError(t, seedSeven.check())
+	for want, sim := range map[string]simulation{
+		`PACKAGE is "engine"`:             {pkg: "engine", test: "TestSimulation", seed: "7"},
+		`TEST is "TestSimulation/seed=4"`: {pkg: "./engine", test: "TestSimulation/seed=4", seed: "7"},
+		`SEED is ""`:                      {pkg: "./engine", test: "TestSimulation"},
+	} {
+		if err := sim.check(); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got the error %v, want %s", err, want)
+		}
 	}
 }
 
