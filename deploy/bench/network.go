@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -155,10 +156,11 @@ func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []
 				return
 			}
 			far, err := net.Dial("tcp", addr)
-			if err != nil { // The members of etcd dial each other before all of them listen.
+			if errors.Is(err, syscall.ECONNREFUSED) { // The members of etcd dial each other before all of them listen.
 				_ = near.Close()
 				continue
 			}
+			b.check(err)
 			var first []byte
 			var once sync.Once
 			relay := func(to, from net.Conn) {
