@@ -142,11 +142,18 @@ func TestDistantNodesAreNoOverload(t *testing.T) {
 	})
 }
 
-// burst is how many requests one connection brings at once.
-const burst = 20_000
+// burstSize returns how many requests one connection brings at once. The race detector would need minutes for the full
+// size, so it gets a burst that is just enough to pause the connection.
+func burstSize() int {
+	if testenv.Racing() {
+		return 3000
+	}
+	return 20_000
+}
 
 func TestNoTryOfABurstIsRefusedForLoad(t *testing.T) {
 	testenv.Slow(t)
+	burst := burstSize()
 	atLeaderAndFollower(t, func(w *world, c *client.Client) {
 		var tries calls
 
@@ -158,6 +165,7 @@ func TestNoTryOfABurstIsRefusedForLoad(t *testing.T) {
 
 func TestNoWaiterOfABurstIsRefusedForLoad(t *testing.T) {
 	testenv.Slow(t)
+	burst := burstSize()
 	atLeaderAndFollower(t, func(w *world, c *client.Client) {
 		var waiters calls
 
@@ -169,6 +177,7 @@ func TestNoWaiterOfABurstIsRefusedForLoad(t *testing.T) {
 
 func TestNoAttachOfABurstIsRefusedForLoad(t *testing.T) {
 	testenv.Slow(t)
+	burst := burstSize()
 	atLeaderAndFollower(t, func(w *world, c *client.Client) {
 		const ttl = 10 * time.Second
 		var holders calls
