@@ -15,6 +15,8 @@ const (
 	receiptEvery = 500
 	// receiptsMax is how many receipts may be outstanding without a backlog.
 	receiptsMax = 4
+	// receiptsFarBehind is how many outstanding receipts make FarBehind true.
+	receiptsFarBehind = 3 * receiptsMax
 	// receiptTimeout is the leader's silence after which a follower stops waiting for receipts.
 	receiptTimeout = 7 * contactEvery
 	// uncommittedMax is the number of uncommitted records beyond which the nodes count as behind too.
@@ -39,6 +41,15 @@ func (e *Engine) Backlog() <-chan struct{} {
 		return c.receipts[excess-1].applied
 	}
 	return nil
+}
+
+// FarBehind reports whether the leader is at least about 6,000 commands behind this replica. So many callers then send
+// requests that each should call Backlog after every request.
+func (e *Engine) FarBehind() bool {
+	c := &e.clients
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.receipts) >= receiptsFarBehind
 }
 
 // settleReceipts stops waiting for the receipts of all commands up to commandSeq. The caller holds mu.

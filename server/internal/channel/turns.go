@@ -14,6 +14,9 @@ import (
 // allows, and a renewal waits only for those. The pause comes after a request, and ends before that request is
 // answered. So a client that waits for each answer is never paused for longer than it waits anyway.
 //
+// With 2,000 flooding connections, such turns would add 32,000 requests, and a renewal would come too late. So a turn
+// ends after one request while the leader is far behind.
+//
 // Acquires, consumes, renewals and cancels count as requests. Attaches and releases do not, because a client that
 // reconnects or exits must get thousands of them through in time. They still wait behind earlier requests.
 
@@ -29,7 +32,8 @@ const (
 // awaitTurn pauses the reader if the connection has used up its turn and the leader is behind. A connection that is
 // closing is not paused, so that its reader soon gets to the disconnect.
 func (c *channel) awaitTurn() {
-	if c.requestsInTurn < requestsPerTurn {
+	turnIsOver := c.requestsInTurn >= requestsPerTurn || c.requestsInTurn > 0 && c.hub.engine.FarBehind()
+	if !turnIsOver {
 		return
 	}
 	c.requestsInTurn = 0

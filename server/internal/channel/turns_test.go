@@ -136,6 +136,23 @@ func TestAFloodWaitsInItsOwnConnections(t *testing.T) {
 	}
 }
 
+// No connection has used up a turn, so only their number makes this a flood.
+func TestManyConnectionsGetOneRequestEachOnceTheLeaderIsFarBehind(t *testing.T) {
+	t.Parallel()
+	withBlockedLoop(t, func(h *testHub, _ string, _ func()) {
+		const connections, farBehind = 500, 6000
+		read := 0
+
+		for range connections {
+			read += int(h.flood(requestsPerTurn-1, tryMessage).read.Load())
+		}
+
+		if most := farBehind + connections; read > most {
+			h.t.Errorf("the server read %d requests while the leader applied none, want at most %d", read, most)
+		}
+	})
+}
+
 func TestAnotherClientGetsItsTurnDuringAFlood(t *testing.T) {
 	t.Parallel()
 	withBlockedLoop(t, func(h *testHub, _ string, _ func()) {
