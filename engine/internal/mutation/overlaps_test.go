@@ -38,7 +38,7 @@ var operatorOverlapBugs = []overlapBug{
 	{"a PATCH ignores another revision", "changes.go", twin + "^a_deleted_trial$", off("present.Rev != before.Rev")},
 	{
 		"a PATCH ignores another definition", "changes.go", "APatchBuildsOn",
-		off("present.Definition != before.Definition"),
+		off("present.Definition != seen"),
 	},
 	{
 		"a stale PATCH is refused", "changes.go", twin + "^a_template_with_a_policy$",
