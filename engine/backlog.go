@@ -43,8 +43,8 @@ func (e *Engine) Backlog() <-chan struct{} {
 	return nil
 }
 
-// FarBehind reports whether the leader is at least about 6,000 commands behind this replica. So many callers then send
-// requests that each should call Backlog after every request.
+// FarBehind reports whether the leader is about 6,000 commands or more behind this replica. While it is, a caller
+// should check Backlog after every request, and not only after a batch.
 func (e *Engine) FarBehind() bool {
 	c := &e.clients
 	c.mu.Lock()

@@ -110,6 +110,7 @@ func (s *suspects) anyOpen(awaitsCompiler bool) bool {
 
 // breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let
 // through, the probe: if that times out too, the breaker stays open for twice as long; if not, it closes.
+// While a module awaits the compiler, runner.answer also reports a good probe as a timeout if suspect.wouldOverload.
 type breaker struct {
 	// mu guards the fields that follow.
 	mu sync.Mutex
