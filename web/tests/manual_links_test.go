@@ -21,7 +21,7 @@ type releasedHeading struct{ old, now string }
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	var lists []byte
-	for _, release := range []string{"0.10", "0.11", "0.12", "0.13", "0.14", "0.15", "0.16", "0.17", "0.18", "0.19"} {
+	for _, release := range []string{"0.10", "0.11", "0.12", "0.13", "0.14", "0.15", "0.16", "0.17", "0.18", "0.19", "0.20"} {
 		lists = append(lists, readPage(t, "../testdata/headings-"+release+".txt")...)
 	}
 	for line := range strings.Lines(string(lists)) {
