@@ -1,5 +1,5 @@
 # promtool test rules permitd.rules.test.yml. Each alert has a case in which it fires and one in which it does not.
-# Those of templates and budgets are in server/rest_metrics_test.go, on the metrics of a real server.
+# Some run on real metrics: templates and budgets in server/rest_metrics_test.go, the fallback in server/internal/proxy.
 rule_files: [permitd.rules.yml]
 evaluation_interval: 10s
 tests:
@@ -197,14 +197,13 @@ tests:
     input_series:
       - {series: 'permitd_build_info{instance="a"}', values: 1x99}
       - {series: 'permitd_proxy_local_fallback{instance="seen"}', values: 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0 1 1 0x80}
-      - {series: 'permitd_proxy_requests_total{instance="seen",outcome="local"}', values: 0+9x21 189x80}
+      - {series: 'permitd_proxy_fallback_requests_total{instance="seen"}', values: 0+9x21 189x80}
       - {series: 'permitd_proxy_local_fallback{instance="unseen"}', values: 0x99}
-      - {series: 'permitd_proxy_requests_total{instance="unseen",outcome="local"}', values: 0x5 1x5 2x5 3x5 4x80}
+      - {series: 'permitd_proxy_fallback_requests_total{instance="unseen"}', values: 0x5 1x5 2x5 3x5 4x80}
       - {series: 'permitd_proxy_local_fallback{instance="once"}', values: 0x11 1 0x90}
-      - {series: 'permitd_proxy_requests_total{instance="once",outcome="local"}', values: 7x11 20 40x90}
-      - {series: 'permitd_proxy_requests_total{instance="once",outcome="served"}', values: 0+9x99}
+      - {series: 'permitd_proxy_fallback_requests_total{instance="once"}', values: 7x11 20 40x90}
       - {series: 'permitd_proxy_local_fallback{instance="dry"}', values: 0x99}
-      - {series: 'permitd_proxy_requests_total{instance="dry",outcome="local"}', values: 0+9x99}
+      - {series: 'permitd_proxy_fallback_requests_total{instance="dry"}', values: 0+9x99}
       - {series: 'permitd_proxy_dry_run{instance="dry"}', values: 1x99}
     promql_expr_test:
       - expr: 'count by (alertname, instance) (last_over_time(ALERTS{alertstate="firing"}[15m]))'
@@ -212,7 +211,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="PermitdProxyLocalFallback",instance="seen"}', value: 1}
           - {labels: '{alertname="PermitdProxyLocalFallback",instance="unseen"}', value: 1}
-      - {expr: ALERTS, eval_time: 8m}
+      - {expr: ALERTS, eval_time: 9m}
 
   # A commit takes one round trip, or up to two if it waits for the write before it.
   - name: commits fire for a leader 900 ms from its nodes, but not at 150 ms, when idle or after a short stall

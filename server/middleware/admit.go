@@ -72,6 +72,7 @@ func (l *Limiter) admit(s *requestState) (err error) {
 	if ongoing == nil {
 		return err
 	}
+	l.bypassed.Add(1)
 	if err := l.acquireLocal(s, deadline, ongoing.over); !errors.Is(err, errOutageOver) {
 		return err
 	}

@@ -54,6 +54,10 @@ func (l *Limiter) Waiting() int { return len(l.waiting) }
 // with LocalLimit or DryRun.
 func (l *Limiter) Bypassing() bool { return l.outage.Load() != nil }
 
+// Bypassed returns how many requests have met a time in which Bypassing was true. A request counts at that moment, even
+// if it then waits under LocalLimit or is refused. Config.Observe learns of a request only when the request ends.
+func (l *Limiter) Bypassed() int64 { return l.bypassed.Load() }
+
 // warn logs each message, which must be a constant, at most once in logEvery.
 func (l *Limiter) warn(s *requestState, message string, args ...any) {
 	if limit, _ := l.logs.LoadOrStore(message, &throttle{}); limit.(*throttle).allow(logEvery) {

@@ -89,6 +89,10 @@ func (p *Proxy) adminHandler() http.Handler {
 			func() float64 { return float64(p.limiter.KeptPermits()) }),
 		flag("permitd_proxy_local_fallback",
 			"1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "permitd_proxy_fallback_requests_total",
+			Help: "Requests that fell back to --local-limit because permitd was unavailable. A request counts at that moment, and not when it ends.",
+		}, func() float64 { return float64(p.limiter.Bypassed()) }),
 		flag("permitd_proxy_dry_run", "1 with --dry-run.", func() bool { return p.cfg.DryRun }),
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
