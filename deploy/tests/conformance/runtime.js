@@ -7,6 +7,7 @@ import {createServer} from "node:net"
 import os from "node:os"
 import {mock} from "node:test"
 import {setImmediate, setTimeout as sleep} from "node:timers/promises"
+import {runInNewContext} from "node:vm"
 import {ErrorKind, isUnavailable, Lease, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
 
 const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
@@ -334,6 +335,42 @@ const cases = {
     new Permitd(url, token)
     const got = ignored()
     assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
+  },
+
+  async testAMapIsReadAndOtherObjectsThatHideTheirEntriesAreRefused() {
+    const rate = "100/300d"
+    class Estimate {
+      requests = 7
+    }
+    class HiddenEstimate {
+      get requests() {
+        return 7
+      }
+    }
+    const entries = [["requests", 7]]
+    const bare = Object.assign(Object.create(null), {requests: 7})
+    for (const cost of [new Map(entries), runInNewContext("new Map(entries)", {entries}), new Estimate(), bare, {toJSON: () => bare}]) {
+      assert.deepEqual((await permits.consume("sms", {rate, cost})).cost, {requests: 7})
+    }
+    await permits.holding("db", {limit: 2}, () => {})
+    const lease = await permits.acquire("sms", {also: new Map([["db", 2]]), cost: {}, attributes: new class {}()})
+    assert.deepEqual(lease.permits.map(p => `${p.semaphore}=${p.weight}`), ["db=2", "sms=1"])
+    await assert.rejects(permits.acquire("db", {attributes: new Map([["tenant", 7]]), wait: 0}), /attributes.tenant/)
+    for (const hidden of [new Set(), new WeakMap(), new Headers(), Promise.resolve(bare), new HiddenEstimate(), Object.create(bare), () => bare]) {
+      for (const option of ["cost", "also", "attributes"]) await assert.rejects(permits.consume("sms", {[option]: hidden}), TypeError)
+      assert.throws(() => lease.settle(hidden), TypeError)
+    }
+    await assert.rejects(permits.consume("sms", {also: 2}), TypeError)
+    lease.settle(new Map([["requests", 15]]))
+    await lease.release()
+    assert.equal((await permits.consume("sms", {cost: {requests: 0}})).budgets.requests.remaining, 50)
+  },
+
+  async testANegativeDurationIsRefusedButANegativeWaitTries() {
+    for (const option of [{ttl: -5000}, {ttl: -0.5}, {ttl: "-5s"}, {stay: -5000, key: "k"}, {timeout: -1}]) {
+      await assert.rejects(permits.acquire("gpu", {limit: 1, ...option}), error => !isUnavailable(error))
+    }
+    await permits.holding("gpu", {limit: 1, wait: -5000}, () => assert.rejects(permits.acquire("gpu", {wait: -5000}), {kind: "no_permit"}))
   },
 
   async testTheOptionThatARefusalAdvisesTakesEffect() {

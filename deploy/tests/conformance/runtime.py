@@ -121,6 +121,13 @@ def test_a_blocked_log_does_not_hold_up_the_client():
     done.set()
 
 
+def test_a_negative_duration_is_refused_but_a_negative_wait_tries():
+    for request in ({"ttl": -5}, {"ttl": -0.0001}, {"ttl": "-5s"}, {"stay": -5, "key": "k"}, {"timeout": -1}):
+        check.assertRaises((permitd.Problem, ValueError), permits.acquire, "gpu", limit=1, **request)
+    with permits.acquire("gpu", limit=1, wait=-5):
+        check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=-5)
+
+
 def test_bad_input_fails_its_own_call_only():
     with permits.acquire("gpu", limit=2) as lease:
         for request in ({"attributes": {"tenant": uuid.uuid4()}}, {"priority": float("nan")}, {"wait": float("inf")}, {"wait": None}, {"ref": "1"}):
