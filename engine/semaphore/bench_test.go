@@ -108,6 +108,20 @@ func BenchmarkConsume(b *testing.B) {
 	}
 }
 
+// BenchmarkConsumeThatRepeatsItsRate is the commonest use of a rate in a request.
+func BenchmarkConsumeThatRepeatsItsRate(b *testing.B) {
+	s, now := New(1), time.Duration(0)
+	wants, rate := []Want{{Semaphore: "api", Permits: 1}}, &Budget{Amount: AmountMax, Per: time.Hour}
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		now += 20 * time.Microsecond
+		s.Acquire(now, Acquire{ID: strconv.Itoa(i), Wants: wants, Consume: true, Rate: rate})
+		if _, events := s.Take(); events[0].Granted == nil {
+			b.Fatalf("the consume got %+v, want a grant", events[0])
+		}
+	}
+}
+
 // BenchmarkRefusedTry refuses a try at a semaphore whose 1,000 waiters each belong to another tenant.
 func BenchmarkRefusedTry(b *testing.B) {
 	s := New(1)

@@ -117,6 +117,9 @@ type State struct {
 
 	// deletedRevs has the revisions of deleted definitions, by revisionSlot.
 	deletedRevs map[string]int64
+	// replacedRates has the rates that requests have replaced, each with the time at which it is forgotten. It only
+	// serves a warning, and is not stored.
+	replacedRates map[namedRate]time.Duration
 
 	// sequence numbers requests and alarms.
 	sequence int64
@@ -151,6 +154,7 @@ func New(maxCreated int) *State {
 		causes:    causeCheck{at: Never},
 	}
 	s.deletedRevs = map[string]int64{}
+	s.replacedRates = map[namedRate]time.Duration{}
 	s.tombstoneMemory = overload.PartOf(&s.memory)
 	s.balances = overload.PartOf(&s.memory)
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)

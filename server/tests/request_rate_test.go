@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
@@ -210,6 +211,71 @@ func TestEachGrantWarnsOfARateThatIsIgnored(t *testing.T) {
 		s.operate(423, "POST", db+"/acquire", poll)
 		time.Sleep(2 * time.Second)
 		assert.Contains(t, s.operate(200, "POST", db+"/acquire", poll), warning)
+	})
+}
+
+func TestARateThatComesBackGetsAWarningButAChangeGetsNone(t *testing.T) {
+	for name, c := range map[string]struct {
+		// steps has the parameters of consumes, and pauses. Only the last consume may get the warning.
+		steps       string
+		wantWarning bool
+	}{
+		"two rates":          {"rate=10/day rate=50/s rate=10/day", true},
+		"three rates":        {"rate=10/day rate=9/h rate=50/s rate=10/day", true},
+		"two bursts":         {"rate=9/h rate=9/h,burst=5 rate=9/h", true},
+		"a refusal":          {"rate=1/day rate=9/h rate=1/day", true},
+		"a forgotten name":   {"rate=10/day rate=50/s 1h rate=10/day rate=50/s", true},
+		"one change":         {"rate=10/day rate=50/s rate=50/s", false},
+		"two changes":        {"rate=10/day rate=20/day rate=30/day", false},
+		"a later rollback":   {"rate=10/300d rate=20/300d 3h rate=10/300d", false},
+		"another spelling":   {"rate=60/h rate=60/60m,burst=60 rate=60/h", false},
+		"a limit and a rate": {"rate=10/day limit=5 rate=10/day&limit=5 rate=20/day", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onRateServer(t, func(t *testing.T, s rateServer) {
+				const warning = "a name has one rate"
+				var answer string
+				for step := range strings.FieldsSeq(c.steps) {
+					assert.Lacks(t, answer, warning)
+					if pause, err := time.ParseDuration(step); err == nil {
+						time.Sleep(pause)
+					} else {
+						answer = s.DoRequest("POST", db+"/consume", step, apitest.CI).Body.String()
+					}
+				}
+				assert.Equal(t, "a warning in "+answer, strings.Contains(answer, warning), c.wantWarning)
+			})
+		})
+	}
+}
+
+func TestARateGetsAWarningUnlessADeclaredBudgetCountsRequests(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		for budgets, wantWarning := range map[string]bool{
+			`{"tokens":{"rate":"99/h"}}`:                            true,
+			`{"daily":{"quota":99,"per":"day"}}`:                    true,
+			`{"requests":{"rate":"99/h","counts":"tokens"}}`:        true,
+			`{"tokens":{"rate":"99/h"},"requests":{"rate":"99/h"}}`: false,
+			`{"hourly":{"rate":"99/h","counts":"requests"}}`:        false,
+		} {
+			for _, path := range []string{db, "/v1/templates/d*"} {
+				s.operate(201, "PUT", path, `{"budgets":`+budgets+"}")
+				got := s.consume(200, "rate=99/h")
+				assert.Equal(t, "a warning in "+got, strings.Contains(got, "rate is ignored"), wantWarning)
+				assert.Lacks(t, s.consume(200, ""), "warnings")
+				s.operate(204, "DELETE", path, "")
+			}
+		}
+	})
+}
+
+func TestOnlyACostThatCanBeABudgetGetsADeclaration(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		assert.Contains(t, s.consume(200, "rate=9/h,burst=5&limit=2&cost.in=5&cost.out=6"),
+			"--rate 9/1h0m0s,burst=5 --limit 2 --budget in=9/1h0m0s,burst=5 --budget out=5000/1h0m0s`")
+		got := s.consume(200, `{"cost":{"a; b":5}}`)
+		assert.Contains(t, got, "is ignored")
+		assert.Lacks(t, got, "permitd template")
 	})
 }
 

@@ -57,7 +57,7 @@ func TestAConsumeWarnsOfWhatLimitsLessThanIntended(t *testing.T) {
 		`"shares":[{"name":"","permits":0,"waiting":0,"max":0,"balances":{"t":8}},{"name":"a",`)
 }
 
-func TestAConsumeWarnsOfPermitsOnlyWhereTheyCannotMatter(t *testing.T) {
+func TestARequestWarnsOfPermitsOnlyWhereTheyCannotMatter(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		fields, request string
@@ -75,11 +75,12 @@ func TestAConsumeWarnsOfPermitsOnlyWhereTheyCannotMatter(t *testing.T) {
 			s := servertest.Serve(t, servertest.WithPolicies(t))
 			s.ExpectStatus(201, "PUT", db, `{"budgets":{"sms":{"rate":"100/1h"}}`+test.fields+"}")
 
-			got := s.ExpectStatus(200, "POST", db+"/consume", test.request)
+			for _, route := range []string{"/consume", "/acquire"} {
+				got := s.ExpectStatus(200, "POST", db+route, test.request)
 
-			assert.Contains(t, got, `"cost":{"sms":1}`)
-			assert.Equal(t, "a warning in "+got, strings.Contains(got, "you probably mean cost"), test.wantWarning)
-			assert.Lacks(t, s.ExpectStatus(200, "POST", db+"/acquire", test.request), "warnings")
+				assert.Contains(t, got, `"cost":{"sms":1}`)
+				assert.Equal(t, "a warning in "+got, strings.Contains(got, "you probably mean cost"), test.wantWarning)
+			}
 		})
 	}
 }
