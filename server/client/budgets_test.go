@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // A request pays its Cost from a budget, and Settle corrects that to what was really used. From client_test.go,
@@ -95,5 +97,49 @@ func TestASupersededHolderKeepsItsPermitUntilItHasStopped(t *testing.T) {
 	}
 	if err := testenv.Receive(t, "the newer request is granted", next); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestANameForEachUserLogsEachMistakeOnce(t *testing.T) {
+	t.Parallel()
+	var log testio.Buffer
+	c, err := client.New(client.Config{URL: permitdtest.Start(t).URL, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	testenv.NoError(t, err)
+	for _, user := range []string{"ann", "bob", "ann", "bob", "eve"} {
+		for _, rate := range []string{"100/day", "500/h"} {
+			_, err := c.Consume(t.Context(), "login/"+user, client.Request{Rate: rate, Permits: 2})
+			testenv.NoError(t, err)
+		}
+		_, err := c.Consume(t.Context(), "llm/"+user, client.Request{Rate: "100/day", Cost: tokens(5)})
+		testenv.NoError(t, err)
+	}
+	c.Close() // It waits for the log.
+
+	for _, warning := range []string{"a name has one rate", "you probably mean cost", "--budget tokens="} {
+		if n := strings.Count(log.String(), warning); n != 1 {
+			t.Errorf("got %q %d times, want it once in:\n%s", warning, n, log.String())
+		}
+	}
+}
+
+// A program computes its TTL from a deadline that has passed. Only Forever may give it a lease that never expires.
+func TestANegativeTTLIsRefused(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	late := client.Request{Limit: 5, TTL: -5 * time.Second}
+	g, err := c.Grant(t.Context(), "db", client.Request{Limit: 5, TTL: client.Forever, Wait: -time.Hour})
+	testenv.NoError(t, err)
+	_, err = c.Renew(t.Context(), g.Secret, client.Forever)
+	testenv.NoError(t, err)
+
+	errs := map[string]error{}
+	_, errs["Grant"] = c.Grant(t.Context(), "db", late)
+	_, errs["Acquire"] = c.Acquire(t.Context(), "db", late)
+	_, errs["Renew"] = c.Renew(t.Context(), g.Secret, late.TTL)
+
+	for call, err := range errs {
+		if !errors.Is(err, client.ErrInvalid) || !strings.Contains(err.Error(), "ttl must not be negative") {
+			t.Errorf("%s: got %v, want ErrInvalid for the negative TTL", call, err)
+		}
 	}
 }
