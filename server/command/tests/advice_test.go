@@ -148,6 +148,27 @@ var adviceCases = []adviceCase{
 		changes: "db balance, db budgets",
 	},
 	{
+		name:    "a rate as the new limit",
+		setup:   []string{"create db 4 --rate 5/300d"},
+		provoke: "resize db 9/300d",
+		solved:  "consume db",
+		changes: "db budgets",
+	},
+	{
+		name:    "a cost that a caller's rate does not count",
+		provoke: "consume db --limit 3 --rate 9/300d --cost tokens=800",
+		says:    "--budget tokens=9000/",
+		solved:  "refill db tokens",
+		changes: "db balance, db budgets, template db",
+	},
+	{
+		name:    "two rates in one request",
+		provoke: "consume db --rate 5/300d;9/366d",
+		says:    "a name has one rate",
+		solved:  "consume db --cost requests=5",
+		changes: "template db",
+	},
+	{
 		name:    "removing the limit of a semaphore without a budget",
 		setup:   []string{createDB},
 		provoke: "resize db none",

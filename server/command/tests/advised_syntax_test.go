@@ -14,11 +14,14 @@ import (
 // This test is not parallel, because a pasted command finds its server through PERMITD_URL.
 func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 	const (
-		meant   = `did you mean (.+)\?`
-		written = `write (\S+)`
-		asIn    = `as in (\S+)`
-		consume = "POST /v1/semaphores/llm/consume"
-		acquire = "POST /v1/semaphores/gpu/acquire"
+		meant      = `did you mean (.+)\?`
+		written    = `write (\S+)`
+		asIn       = `as in (\S+)`
+		suchAs     = `such as "([^"]+)"`
+		writeFlags = `write (--(?:rate|budget) .+)`
+		consumeNew = "POST /v1/semaphores/new/consume"
+		consume    = "POST /v1/semaphores/llm/consume"
+		acquire    = "POST /v1/semaphores/gpu/acquire"
 	)
 	for _, c := range []struct {
 		// The first group of advice replaces the _ in follow. Afterwards, the output of check has want.
@@ -42,6 +45,37 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{
 			"edit llm --share-quota acme:daily=5", `after "acme:", .* such as (\S+)`, "edit llm --share-quota acme:_",
 			"get llm --json", `"per":"day"`,
+		},
+		{"consume new --rate 1,000/h", suchAs, "consume new --rate _", "get new --json", `"rate":"1000/1h"`},
+		{"create new --rate 1,000,000/h", suchAs, "create new --rate _", "get new --json", `"rate":"1000000/1h"`},
+		{"create new --budget t=0,5/s", suchAs, "create new --budget t=_", "get new --json", `"rate":"1/2s"`},
+		{"acquire new --rate 10", suchAs, "acquire new --rate _", "get new --json", `"rate":"10/1s"`},
+		{"consume new --rate 10/h;burst=2", `as in (\S+);`, "consume new --rate _", "get new --json", `"burst":2`},
+		{"consume new --rate 10/h,2", `as in (\S+);`, "consume new --rate _", "get new --json", `"burst":2`},
+		{"create new --rate 10/h;burst=2", asIn, "create new --rate _", "get new --json", `"burst":2`},
+		{"create new --rate 5/s;100/m", writeFlags, "create new _", "get new --json", `"requests2":{"rate":"100/1m"`},
+		{"create new --rate 5/s,100/m,burst=7", writeFlags, "create new _", "get new --json", `"100/1m","burst":7`},
+		{
+			"create new --rate 50/m --rate 2500/day", writeFlags, "create new --rate 50/m _", "get new --json",
+			`{"rate":"2500/24h","counts":"requests"}`,
+		},
+		{
+			"create new --budget t=5/s --budget t=9/m", written, "create new --budget t=5/s --budget _", "get new --json",
+			`{"rate":"9/1m","counts":"t"}`,
+		},
+		{"consume new --burst 3 --rate 7/h", writeFlags, "consume new _", "get new --json", `"rate":"7/1h","burst":3`},
+		{"create new --budget t=7/h --burst=3", writeFlags, "create new _", "get new --json", `"t":{"rate":"7/1h","burst":3`},
+		{"create new 2/s", writeFlags, "create new _", "get new --json", `"rate":"2/1s"`},
+		{"consume new 2/s", writeFlags, "consume new _", "get new --json", `"rate":"2/1s"`},
+		{"acquire new=2/s", writeFlags, "acquire new _", "get new --json", `"rate":"2/1s"`},
+		{"acquire new --limit 2/s", writeFlags, "acquire new _", "get new --json", `"rate":"2/1s"`},
+		{consumeNew + " rate=10/h&burst=2", asIn, consumeNew + " rate=_", "get new --json", `"burst":2`},
+		{consumeNew + ` {"rate":10}`, suchAs, consumeNew + ` {"rate":"_"}`, "get new --json", `"rate":"10/1s"`},
+		{"PATCH /v1/semaphores/gpu limit=2/s", `with (\S+) sets`, "PATCH /v1/semaphores/gpu _", "get gpu --json", `"rate"`},
+		{"PUT /v1/templates/n* rate=2/s", `with (\S+) sets`, "PUT /v1/templates/n* _", "get new --json", `"rate"`},
+		{
+			`PUT /v1/semaphores/new {"budgets":{"t":{"rate":"10/h,burst=2"}}}`, asIn,
+			`PUT /v1/semaphores/new {"budgets":{"t":_}}`, "get new --json", `"burst":2`,
 		},
 		{consume + " cost=5", asIn, consume + " _", "get llm --json", `"tokens":88000`},
 		{consume + "?cost=5", asIn, consume + "?_", "get llm --json", `"tokens":88000`},

@@ -76,3 +76,47 @@ func TestTheProxyNamesARate(t *testing.T) {
 		expectRun(t, cli.ExitUsage, want, "", strings.Fields(common+url+" --forward-auth "+args)...)
 	}
 }
+
+func TestAFileWithAGuessedRateGetsTheCause(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const advised = "budgets: {requests: {rate: 10/s, burst: 3}}"
+	for definition, want := range map[string]string{
+		`budgets: {a: {rate: "1,000/h"}}`:     `without a thousands separator, such as "1000/h"`,
+		`budgets: {a: {rate: 1 000/h}}`:       `without a thousands separator, such as "1000/h"`,
+		`budgets: {a: {rate: 1,000/h}}`:       "write 1000 and not 1,000",
+		`budgets: {a: {rate: 10}}`:            "the duration is missing",
+		`budgets: {a: {rate: 5/s;100/m}}`:     "each further rate needs a budget of its own",
+		`budgets: {a: {rate: "5/s,burst=3"}}`: "the burst is a field beside it",
+		`rate: 5/s`:                           advised,
+		`limit: 5/s`:                          advised,
+		`burst: 3`:                            advised,
+	} {
+		expectRun(t, cli.ExitData, want, "semaphores: {new: {"+definition+"}}", "import", "-", "--url", url)
+	}
+	expectRun(t, 0, "", "semaphores: {new: {"+advised+"}}", "import", "-", "--url", url)
+}
+
+// A script computes these durations from a deadline that has passed.
+func TestANegativeDurationIsRefusedUnlessZeroDoesWhatWasMeant(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	lease := strings.TrimSpace(mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "0", "--url", url))
+	for _, step := range []struct {
+		line string
+		code int
+		text string
+	}{
+		{"acquire other --limit 1 --ttl -5s", cli.ExitUsage, "--ttl must not be negative"},
+		{"acquire other --limit 1 --ttl -1ns", cli.ExitUsage, "--ttl must not be negative"},
+		{"run other --limit 1 --ttl -5s -c true", cli.ExitUsage, "--ttl must not be negative"},
+		{"renew " + lease + " --ttl -5s", cli.ExitUsage, "--ttl must not be negative"},
+		{"token new anna --ttl -5s", cli.ExitUsage, "--ttl must not be negative"},
+		{"watch --every -1s", cli.ExitUsage, "--every must not be negative"},
+		{"acquire db --wait -1h", cli.ExitNoPermit, "--wait is negative"},
+		{"release " + lease + " --backoff -5s", 0, "--backoff is negative"},
+		{"acquire db --wait -1h", 0, "--wait is negative"},
+	} {
+		expectRun(t, step.code, step.text, "", strings.Fields(step.line+" --url "+url)...)
+	}
+}

@@ -2,7 +2,7 @@ package api
 
 import (
 	"cmp"
-	"fmt"
+	"errors"
 	"strings"
 	"time"
 
@@ -43,10 +43,14 @@ type Rate struct {
 
 func (r *Rate) UnmarshalJSON(text []byte) (err error) {
 	r.amount, r.per, err = parse.Rate(params.Unquote(text))
-	if err != nil && string(text) != "null" && string(text) != `""` {
-		return params.ValueError(fmt.Sprintf(`AMOUNT/DURATION, such as "500/1m", not %.64s`, text))
+	invalid, _ := errors.AsType[*parse.Error](err)
+	switch {
+	case invalid == nil, string(text) == "null", string(text) == `""`:
+		return nil
+	case strings.Contains(invalid.Value, "burst"):
+		return params.ValueError(`AMOUNT/DURATION alone; the burst is a field beside it, as in {"rate":"10/h","burst":2}`)
 	}
-	return nil
+	return params.ValueError("AMOUNT/DURATION: " + invalid.Expected())
 }
 
 func (r Rate) MarshalText() ([]byte, error) {
@@ -62,9 +66,13 @@ func ReadRate(text string) (*rules.Budget, error) {
 	if text == "" {
 		return nil, nil
 	}
-	rate, option, hasOption := strings.Cut(text, ",")
+	if flags := parse.SeveralRates(text); flags != "" {
+		return nil, BadRequest("rate", "a name has one rate, not %.64q; give each rate a name of its own, or leave rate "+
+			"out and declare them together, as in `permitd template put NAME %s`", text, flags)
+	}
+	rate, option, hasOption := parse.CutOption(text)
 	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")
-	if hasOption && (!isBurst || strings.Contains(burst, "=")) {
+	if hasOption && (!isBurst || strings.Contains(burst, "=")) || strings.Contains(rate, "burst") {
 		return nil, BadRequest("rate", "rate takes only the option burst, once, as in 10/h,burst=2; got %.64q", text)
 	}
 	amount, per, err := parse.Rate(rate)

@@ -133,9 +133,11 @@ func WithAdvice(r *http.Request, err error) error {
 	if ok && e.Field == "limit" && errors.Is(e.Cause, errBelowOne) {
 		return BadRequest(e.Field, "%s; to stop all grants, pause the semaphore", e.Detail)
 	}
-	if !ok || !e.Unknown {
+	limitIsRate := ok && e.Field == "limit" && strings.Contains(e.Detail, "/")
+	if !ok || !e.Unknown && !limitIsRate {
 		return err
 	}
+	meansRate := limitIsRate || slices.Contains([]string{"rate", "rate_limit", "burst", "quota", "per", "window"}, e.Field)
 	var advice string
 	switch r.Pattern {
 	case "/v1/acquire", "/v1/consume", "/v1/hold":
@@ -146,8 +148,12 @@ func WithAdvice(r *http.Request, err error) error {
 			advice = howToUpload
 		}
 	case "/v1/semaphores/:name":
-		if slices.Contains([]string{"rate", "rate_limit", "burst", "quota", "per", "window"}, e.Field) {
+		if meansRate {
 			advice = howToSetRate
+		}
+	case "/v1/templates/:pattern":
+		if meansRate {
+			advice = strings.Replace(howToSetRate, "semaphores/{name}", "templates/{pattern}", 1)
 		}
 	}
 	if path.Base(r.Pattern) == "acquire" && (e.Field == "async" || e.Field == "poll") {

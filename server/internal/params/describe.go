@@ -22,6 +22,10 @@ func unknownField(field string, t reflect.Type) error {
 	if !fieldLike.MatchString(field) { // A body in YAML or XML, say, is read as a form with one odd name.
 		detail += `; send a JSON object, {"FIELD":VALUE}, or a form, FIELD=VALUE`
 	}
+	isPartOfRate := slices.Contains([]string{"burst", "per", "period", "window"}, field)
+	if isPartOfRate && slices.Contains(appendFields(nil, t), "rate") {
+		detail += "; the period and the burst are written in the field rate, as in 10/h,burst=2"
+	}
 	return &Error{Field: field, Detail: detail, Unknown: true}
 }
 

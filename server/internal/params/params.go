@@ -338,6 +338,8 @@ func Explain(err error) error {
 			return unknownField(field, e.GoType)
 		case isValueError:
 			return &Error{Field: field, Detail: fmt.Sprintf("%s must be %s", field, expected), Cause: e.Err}
+		case field == "rate":
+			return badRequest(field, `rate must be a string with one amount and its duration, such as "10/s"`)
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
 			return badRequest(field, "%s must be %s, not %.64s", field, describeValue(e.GoType), e.JSONValue)
 		case e.GoType != nil && field != "":

@@ -1,6 +1,7 @@
 package parse
 
 import (
+	"fmt"
 	"math/big"
 	"regexp"
 	"strconv"
@@ -44,7 +45,7 @@ func Amount(text string) (int64, error) {
 	}
 	n := quantity(text)
 	if n.Sign() < 1 || !n.IsInt() || !n.Num().IsInt64() {
-		return 0, &Error{text, "an integer of at least 1, such as 500 or 2M"}
+		return 0, &Error{text, "an integer of at least 1 without separators, such as 500 or 2M"}
 	}
 	return n.Num().Int64(), nil
 }
@@ -80,11 +81,79 @@ func Rate(text string) (amount int64, per time.Duration, err error) {
 			return amount, time.Duration(nanoseconds), nil
 		}
 	}
-	want := `a positive amount per duration, such as "500/1m", "2M/1h" or "0.5/s"`
-	if strings.Contains(period, "month") {
-		want += " (for a calendar month, use a quota, which needs a declaration; see /docs/rates#calendar-quotas)"
+	return 0, 0, &Error{text, wantedRate(text)}
+}
+
+// IsRate reports whether Rate can read a text.
+func IsRate(text string) bool {
+	_, _, err := Rate(text)
+	return err == nil
+}
+
+// CutOption cuts a text such as "10/h,burst=2" at the comma before its first option. A comma within an amount, as in
+// "1,000/h", or between two rates stays in the value, so that the error for the value can name the real mistake.
+func CutOption(text string) (value, options string, found bool) {
+	for i, c := range text {
+		if c != ',' {
+			continue
+		}
+		value, options = text[:i], text[i+1:]
+		beginsWithDigit := strings.IndexAny(strings.TrimSpace(options), "0123456789") == 0
+		endsLastRate := strings.Contains(value, "/") && !strings.Contains(options, "/")
+		if !beginsWithDigit || endsLastRate {
+			return value, options, true
+		}
 	}
-	return 0, 0, &Error{text, want}
+	return text, "", false
+}
+
+var (
+	// rateInList matches a rate in a text that has several, such as "5/s;100/m".
+	rateInList = regexp.MustCompile(`\d[\d.,]*[kKMGT]? ?/ ?[\d.]* ?\pL+(\d+\pL+)*(,burst=\w+)?`)
+	// groupedAmount matches the start of 1,000/h, whichever separator it has.
+	groupedAmount = regexp.MustCompile(`^[1-9]\d{0,2}([,.'’\pZ]\d{2,3})*[,.'’\pZ]\d{3} ?/`)
+	nonDigit      = regexp.MustCompile(`\D`)
+)
+
+// wantedRate returns Error.Want for a text that is no rate. It names the mistake, and shows a form that works.
+func wantedRate(text string) string {
+	const want = "a positive amount per duration"
+	const examples = `, such as "500/1m", "2M/1h" or "0.5/s"`
+	count, period, hasPeriod := strings.Cut(strings.TrimSpace(text), "/")
+	joined := nonDigit.ReplaceAllString(count, "") + "/" + period
+	withPoint := strings.Replace(count, ",", ".", 1) + "/" + period
+	switch rates := rateInList.FindAllString(text, 2); {
+	case len(text) > valueMax:
+	case len(rates) > 1:
+		return fmt.Sprintf("one rate, such as %q (each further rate needs a budget of its own)", rates[0])
+	case !hasPeriod && quantity(count).Sign() > 0:
+		return fmt.Sprintf(`%s, such as "%s/s" or "%[2]s/m" (the duration is missing)`, want, count)
+	case groupedAmount.MatchString(count + "/"):
+		return fmt.Sprintf("%s without a thousands separator, such as %q", want, joined)
+	case strings.Contains(count, ",") && IsRate(withPoint):
+		return fmt.Sprintf("%s with a decimal point, such as %q", want, withPoint)
+	case strings.Contains(period, "month"):
+		return want + examples +
+			" (for a calendar month, use a quota, which needs a declaration; see /docs/rates#calendar-quotas)"
+	}
+	return want + examples
+}
+
+// SeveralRates returns the flags that declare all rates of a text such as "5/s;100/m". It returns "" unless the text
+// has several rates.
+func SeveralRates(text string) (flags string) {
+	if strings.Count(text, "/") < 2 { // This spares the usual request the regular expression.
+		return ""
+	}
+	rates := rateInList.FindAllString(text[:min(len(text), valueMax)], -1)
+	if len(rates) < 2 {
+		return ""
+	}
+	flags = "--rate " + strings.ReplaceAll(rates[0], " ", "")
+	for i, rate := range rates[1:] {
+		flags += fmt.Sprintf(" --budget requests%d=%s,counts=requests", i+2, strings.ReplaceAll(rate, " ", ""))
+	}
+	return flags
 }
 
 // FormatRate writes a rate as Rate reads it: 500/1m.

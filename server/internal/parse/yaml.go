@@ -372,7 +372,16 @@ func (d *decoder) decodeStruct(n *yaml.Node, v reflect.Value, name string, path 
 		if len(path) == 0 && isIgnoredAtTop(p.name) {
 			continue
 		}
-		if fields[p.name] == nil {
+		meansRate := p.name == "rate" || p.name == "burst" || p.name == "limit" && strings.Contains(p.value.Value, "/")
+		switch {
+		case meansRate && fields["budgets"] != nil:
+			const example = "budgets: {requests: {rate: 10/s, burst: 3}}"
+			d.fail(p.key, "%s: a rate and its burst belong in a budget, as in %s", p.name, example)
+			continue
+		case n.Style == yaml.FlowStyle && isNull(p.value) && strings.IndexAny(p.name, "0123456789") == 0:
+			d.fail(p.key, "unknown field %s: a comma ends a value within {…}, so write 1000 and not 1,000", p.name)
+			continue
+		case fields[p.name] == nil:
 			d.fail(p.key, "unknown field %s (known: %s)", p.name, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
 			continue
 		}

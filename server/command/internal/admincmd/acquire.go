@@ -39,7 +39,7 @@ func NewAcquire() *cobra.Command {
 			if err := cli.CheckStay(&request); err != nil {
 				return err
 			}
-			timeout := request.Wait + cli.RequestTimeout
+			timeout := max(0, request.Wait) + cli.RequestTimeout
 			if request.SupersedeHolders {
 				// The superseded holders may keep their permits for a whole TTL, which by default is at most an hour.
 				timeout += time.Hour

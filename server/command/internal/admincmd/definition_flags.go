@@ -106,7 +106,10 @@ func (f definitionFields) entrySetter(field string, read func(string) (any, erro
 		if !found {
 			return fmt.Errorf("write NAME=VALUE: put a name and an equals sign before %q", pair)
 		}
-		if _, twice := entries[key]; twice {
+		if _, twice := entries[key]; twice && strings.Contains(text, "/") {
+			return fmt.Errorf("%s is set twice; set each name once, and for a second limit write %[1]s2=%s,counts=%[1]s",
+				key, text)
+		} else if twice {
 			return fmt.Errorf("%s is set twice; set each name once", key)
 		}
 		entries[key] = nil
@@ -180,6 +183,13 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	cli.FuncFlag(flags, "rate",
 		"allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE",
 		func(text string) error {
+			const oneRate = "--rate sets one rate, and each further rate needs a budget of its own; write "
+			if flags := parse.SeveralRates(text); flags != "" {
+				return errors.New(oneRate + flags)
+			}
+			if f.object("budgets")["requests"] != nil && text != "" {
+				return errors.New(oneRate + "--budget requests2=" + text + ",counts=requests")
+			}
 			return f.entrySetter("budgets", readBudget)("requests=" + text)
 		})
 	add("budget", f.entrySetter("budgets", readBudget),
@@ -211,8 +221,11 @@ func (f definitionFields) shareEntrySetter(read func(string) (any, error), examp
 
 // readBudget parses a text such as "500/1m,burst=20" into the API's object for a budget.
 func readBudget(text string) (any, error) {
-	parts := strings.Split(text, ",")
+	parts := splitOptions(text)
 	amount, per, err := parse.Rate(parts[0])
+	if strings.Contains(parts[0], "burst") {
+		return nil, errors.New("the burst follows the rate after a comma, as in 10/h,burst=2")
+	}
 	if err != nil {
 		return nil, fmt.Errorf("the rate %w", err)
 	}
@@ -221,14 +234,23 @@ func readBudget(text string) (any, error) {
 
 // readQuota parses a text such as "5M/day,zone=Europe/Paris" into the API's object for a budget.
 func readQuota(text string) (any, error) {
-	parts := strings.Split(text, ",")
+	parts := splitOptions(text)
 	count, per, _ := strings.Cut(parts[0], "/")
 	amount, err := parse.Amount(count)
 	if err != nil || per == "" {
-		return nil, errors.New("write NAME=N/hour, /day or /month, such as daily=5M/day")
+		return nil, errors.New("write NAME=N/hour, /day or /month without separators in N, such as daily=5M/day")
 	}
 	quota := map[string]any{"quota": amount, "per": strings.TrimSpace(per)}
 	return withOptions(quota, parts[1:], "zone", "debt_max", "counts")
+}
+
+// splitOptions returns the value of a budget, followed by its options.
+func splitOptions(text string) []string {
+	value, options, found := parse.CutOption(text)
+	if !found {
+		return []string{value}
+	}
+	return append([]string{value}, splitOptions(options)...)
 }
 
 // withOptions adds FIELD=VALUE pairs to a budget. An empty value removes the field.

@@ -2,12 +2,14 @@ package admincmd
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -30,6 +32,10 @@ func NewResize() *cobra.Command {
 		Short: "Change the limit, to a number or by +N or -N",
 		Args:  cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if rate, _, _ := parse.CutOption(args[1]); parse.IsRate(rate) {
+				return fmt.Errorf("%s is a rate, and LIMIT counts the permits that are held at the same time; run `%s`",
+					args[1], cmdline.FormatWithFlags("edit", "--rate "+cmdline.Quote(args[1]), args[0]))
+			}
 			err := callPatch(r, cmd, args[0], fields(args))
 			if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "limit" && args[1] == "none" {
 				// The server's advice is for the limit 0.

@@ -12,6 +12,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // mistakeText returns the text of err, with advice if the command, a flag or the number of arguments is wrong.
@@ -41,6 +43,8 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 		name := cmp.Or(flag.GetSpecifiedShortnames(), flag.GetSpecifiedName())
 		if lacksDashes(cmd, args) {
 			text += "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
+		} else if hasWord("burst per period window", name) && cmd.Flag("rate") != nil {
+			return text + "; the period and the burst are parts of a rate, so write " + rateWithBurst(args)
 		} else if similar := similarFlags(cmd, name); len(similar) > 0 {
 			return text + "; did you mean --" + strings.Join(similar, " or --") + "?"
 		} else {
@@ -51,11 +55,47 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 	case strings.HasPrefix(text, "unknown command"): // Cobra also says so if a command takes no arguments.
 		text += overview(cmd)
 	}
+	if rate := misplacedRate(words[min(depth, len(words)):], err); rate != "" && cmd.Flag("rate") != nil {
+		text += fmt.Sprintf("\n%s is a rate, so write --rate %s", rate, cmdline.Quote(rate))
+	}
 	// In "delete policy gold", the second word is probably not the name of a semaphore.
 	if hint := pairHint(cmd, newGuess(words)); hint != "" && depth == 1 {
 		text += "\n" + hint
 	}
 	return text
+}
+
+// rateWithBurst returns the flag --rate or --budget of a command line, with the value of --burst as its option. What
+// the command line lacks comes from an example.
+func rateWithBurst(args []string) string {
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.SetOutput(io.Discard)
+	flags.ParseErrorsAllowlist.UnknownFlagsHandling = pflag.IgnoreUnknownFlag
+	rate := flags.String("rate", "10/h", "")
+	budget := flags.String("budget", "", "")
+	burst := flags.String("burst", "2", "")
+	_ = flags.Parse(args) // The flags before an error are enough.
+	if *budget != "" && !flags.Changed("rate") {
+		return "--budget " + *budget + ",burst=" + *burst
+	}
+	if !parse.IsRate(*rate) {
+		*rate = "10/h"
+	}
+	return "--rate " + cmdline.Quote(*rate) + ",burst=" + *burst
+}
+
+// misplacedRate returns a rate that stands in the place of a number or of a further name, as in "create mail 2/s",
+// "acquire mail=2/s" and "--limit 2/s". Otherwise it returns "". args are the positional arguments of the command.
+func misplacedRate(args []string, err error) string {
+	if e, ok := errors.AsType[*parse.Error](err); ok && parse.IsRate(e.Value) {
+		return e.Value
+	}
+	for i, arg := range args {
+		if at := strings.LastIndexByte(arg, '='); (i > 0 || at > 0) && parse.IsRate(arg[at+1:]) {
+			return arg[at+1:]
+		}
+	}
+	return ""
 }
 
 // positionalArgs returns the command line without its flags. Cobra has parsed it only up to the first wrong flag.

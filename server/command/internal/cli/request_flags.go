@@ -67,7 +67,7 @@ func AmountsFlag(amounts *map[string]int64) func(string) error {
 			n, err := parse.Cost(text)
 			if err != nil || name == "" {
 				return errors.New(
-					"write BUDGET=AMOUNT with an integer of at least 0, such as tokens=12000 or tokens=12k")
+					"write BUDGET=AMOUNT with an integer of at least 0 without separators, such as tokens=12000 or tokens=12k")
 			}
 			if _, twice := (*amounts)[name]; twice {
 				return fmt.Errorf("%s is given twice", name)

@@ -97,6 +97,18 @@ func CheckNotEmpty(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
+// CheckDurations refuses a negative --ttl, which would mean a lease or a token that never expires, and a negative
+// --every. Scripts compute such values from a deadline that has passed. Where 0 then does what they mean, as for
+// --wait and --backoff, WarnOfFlags only warns.
+func CheckDurations(cmd *cobra.Command) error {
+	for _, name := range []string{"ttl", "every"} {
+		if d, err := cmd.Flags().GetDuration(name); err == nil && d < 0 {
+			return fmt.Errorf("--%s must not be negative; got %s", name, parse.FormatDuration(d))
+		}
+	}
+	return nil
+}
+
 // FuncFlag is like flags.Func, but refuses invalid UTF-8. CheckUTF8 cannot see the values of such flags.
 func FuncFlag(flags *pflag.FlagSet, name, usage string, set func(string) error) {
 	flags.Func(name, usage, func(text string) error {

@@ -96,7 +96,9 @@ func WarnOfFlags(cmd *cobra.Command) {
 			return
 		}
 		valuesDiffer := len(slices.Compact(slices.Clone(v.given))) > 1
-		if valuesDiffer {
+		if valuesDiffer && f.Name == "rate" {
+			Warn(cmd, "--rate is given %d times; only the last counts, because a name has one rate", len(v.given))
+		} else if valuesDiffer {
 			Warn(cmd, "--%s is given %d times; only the last counts", f.Name, len(v.given))
 		}
 		last := v.given[len(v.given)-1]
