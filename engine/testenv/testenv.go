@@ -3,7 +3,8 @@
 //
 // The test suite comes in three sizes. A test's declared needs decide which sizes include it, whatever is installed.
 // `make test-short`, which is `go test -short`, has the quick tests that need only Go. `make test` adds the long tests,
-// and those that need Redis or a small system tool. `make test-all` and a plain `go test` have all tests.
+// and those that need Redis or a small system tool. `make test-all` adds the rest, except the tests that
+// need an old released program. A plain `go test` has all tests.
 //
 // If an included test needs something that is not installed, it is skipped, and the last lines of the run say what was
 // lacking. If $CI is "true", the test fails instead.

@@ -71,6 +71,30 @@ func Need(t testing.TB) {
 	}
 }
 
+// ErrLeftToCompat means that the running size of the test suite does not build the release's program.
+var ErrLeftToCompat = errors.New("only `make compat` builds this release: call NeedProgram, which skips the test")
+
+// AllAreBuilt reports whether the program of every release may be built. That holds except under `make test-all`, which
+// CI runs, so that a new release adds no build to CI.
+func AllAreBuilt() bool { return os.Getenv("TESTENV_SIZE") != "all" }
+
+// IsBuilt reports whether the running size of the test suite has the release's program. `make test-all` has only the
+// newest and the oldest release of today's storage format.
+func (r Release) IsBuilt() bool { return AllAreBuilt() || r == Last || r == V06 }
+
+// NeedProgram is [Need] for a test that runs the release's program, and returns the program's path. It leaves the test
+// to `make compat` unless the release [Release.IsBuilt]. So .ci/test.sh must name the test or its package for that size.
+func (r Release) NeedProgram(t testing.TB) string {
+	t.Helper()
+	Need(t)
+	if !r.IsBuilt() {
+		t.Skip("needs make compat")
+	}
+	program, err := r.Program()
+	testenv.NoError(t, err)
+	return program
+}
+
 // String returns the release's name, such as "0.3".
 func (r Release) String() string {
 	return fmt.Sprintf("0.%d", slices.Index(All, r)+1)
@@ -107,8 +131,11 @@ func (r Release) BuildFlag() string {
 }
 
 // Program returns the path of the release's permitd. The first call builds it, which may download modules and take
-// minutes.
+// minutes. Its error wraps [ErrLeftToCompat] unless the release [Release.IsBuilt], even if the cache has the program.
 func (r Release) Program() (string, error) {
+	if !r.IsBuilt() {
+		return "", fmt.Errorf("release %s: %w", r, ErrLeftToCompat)
+	}
 	dir, err := cache.Dir(string(r)+"/"+runtime.GOOS+"-"+runtime.GOARCH+"-"+runtime.Version(), func(dir string) error {
 		source, err := r.Source()
 		if err != nil {
@@ -122,6 +149,16 @@ func (r Release) Program() (string, error) {
 		return "", err
 	}
 	return filepath.Join(dir, "permitd"), nil
+}
+
+// CompileClient downloads the modules that the release's Go client needs, and leaves the client in Go's build cache.
+func (r Release) CompileClient() error {
+	source, err := r.Source()
+	if err != nil {
+		return err
+	}
+	_, err = run(source, "go", "build", r.BuildFlag(), "-buildvcs=false", "./server/client")
+	return err
 }
 
 func run(dir, program string, args ...string) (string, error) {

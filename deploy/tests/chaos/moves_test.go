@@ -148,10 +148,7 @@ func moveTwoServers(t *testing.T, kind moveKind, leaderProgram string) {
 }
 
 func moveBesideLastRelease(t *testing.T, kind moveKind) {
-	released.Need(t)
-	program, err := released.Last.Program()
-	testenv.NoError(t, err)
-	moveTwoServers(t, kind, program)
+	moveTwoServers(t, kind, released.Last.NeedProgram(t))
 }
 
 // moveBesideFrozenLeader lets the old leader wake up after the move, with the old state in its memory.

@@ -20,7 +20,7 @@ func TestReleasedGoClientsWork(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		source, program := must(r.Source()), must(filepath.Abs("testdata/"+r.String()+"/main.go"))
 		// The released server shows that the program expects the right things.
-		for _, server := range []string{must(r.Program()), current} {
+		for _, server := range withProgramOf(r) {
 			url := start(t, server, "--data=:memory:").url
 			module := filepath.Join(source, "policies/guests/c/gold.wasm")
 			// Unlike go build, go run caches the program.
@@ -33,21 +33,21 @@ func TestReleasedPythonAndJavaScriptClientsWork(t *testing.T) {
 	const tools = "../../clients/.venv/bin/" // see make tools
 	testenv.Need(t, tools+"python", tools+"node")
 	writtenFor := []released.Release{released.V02, released.V04, released.V10}
-	eachPairing(t, writtenFor, func(t *testing.T, program, source, url string) {
-		run(t, 0, tools+"python", "-B", program+"/client_test.py", url, filepath.Join(source, "deploy/clients/python"))
-		run(t, 0, tools+"node", program+"/client.test.mjs", url, filepath.Join(source, "web/static/permitd.js"))
+	eachPairing(t, writtenFor, func(t *testing.T, p pairing, url string) {
+		run(t, 0, tools+"python", "-B", p.program+"/client_test.py", url, p.source+"/deploy/clients/python")
+		run(t, 0, tools+"node", p.program+"/client.test.mjs", url, p.source+"/web/static/permitd.js")
 	})
 }
 
 func TestTheReleasedJavaClientWorks(t *testing.T) {
 	testenv.Need(t, "java", "javac", "mvn")
 	writtenFor := []released.Release{released.V03, released.V04, released.V09, released.V10}
-	eachPairing(t, writtenFor, func(t *testing.T, program, source, url string) {
+	eachPairing(t, writtenFor, func(t *testing.T, p pairing, url string) {
 		java := []string{
-			"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, program, source),
+			"java", "-ea", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", compileJava(t, p.program, p.source),
 		}
 		run(t, 0, "env", append(java, "Program", url)...)
-		if program == "testdata/0.3" && source != must(filepath.Abs("../../..")) { // once for each released client
+		if p.closest {
 			refusesFinally(t, url, append(java, "Waiter", url)...)
 		}
 	})
@@ -82,25 +82,37 @@ func javac(t *testing.T, classPath string, files ...string) string {
 	return classes + ":" + classPath
 }
 
+// A pairing is a program with a client.
+type pairing struct {
+	// program is a directory in testdata, and source is the client's tree.
+	program, source string
+	// closest says that the client is a released one, and that no newer program fits it.
+	closest bool
+}
+
 // eachPairing runs the programs that were written for these releases, side by side. Each uses the client of its release
-// and of all later ones with today's server, and today's client with the last released server. program is its directory
-// in testdata, and source the client's tree.
-func eachPairing(t *testing.T, written []released.Release, use func(t *testing.T, program, source, url string)) {
+// and of later ones with today's server, and today's client with the last released server. `make test-all` runs each
+// released client only with the newest program that fits it.
+func eachPairing(t *testing.T, written []released.Release, use func(t *testing.T, p pairing, url string)) {
 	eachRelease(t, written, func(t *testing.T, first released.Release) {
-		pair := func(name, source, server string) {
+		program := "testdata/" + first.String()
+		newer := written[slices.Index(written, first)+1:]
+		pair := func(name string, p pairing, server string) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				s := start(t, server, "--data=:memory:")
 				s.expect(201, "PUT /v1/templates/metered-*", `{"limit":1,"budgets":{"tokens":{"rate":"100/8760h"}}}`)
-				use(t, "testdata/"+first.String(), source, s.url)
+				use(t, p, s.url)
 			})
 		}
 		for _, r := range releases {
-			if r.Since(first) {
-				pair("with the client of "+r.String(), must(r.Source()), current)
+			p := pairing{program: program, source: must(r.Source()), closest: !slices.ContainsFunc(newer, r.Since)}
+			if r.Since(first) && (p.closest || released.AllAreBuilt()) {
+				pair("with the client of "+r.String(), p, current)
 			}
 		}
-		pair("with today's client", must(filepath.Abs("../../..")), must(released.Last.Program()))
+		today := pairing{program: program, source: must(filepath.Abs("../../.."))}
+		pair("with today's client", today, must(released.Last.Program()))
 	})
 }
 
@@ -281,24 +293,33 @@ var commandScripts = map[released.Release][]commandStep{
 		{"consume sms --cost requests=900", "", 0},
 		{"consume sms --cost requests=900 --wait 0", "requests", 75},
 	},
+	released.V20: {
+		{"consume sms --rate 1/300d", "", 0},
+		{"consume sms --rate 1/300d", "requests", 75},
+		{"run api --limit 2 --rate 5/300d,burst=1 -- echo granted", "granted", 0},
+		{"acquire api --limit 2 --rate 5/300d,burst=1 --wait 0", "requests", 75},
+	},
 }
+
+// changedByRelease02 has the lines of the script of 0.1 that hold only for its own command line. Since 0.2, health
+// prints nothing, and a shadow is not bound without its name, so it is still in use at the end.
+var changedByRelease02 = []string{"health", "policy bind db", "policy rm gold --yes"}
 
 func TestReleasedCommandLinesWork(t *testing.T) {
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
 		if commandScripts[r] == nil {
 			t.Fatal("the release has no script")
 		}
-		programs := []string{must(r.Program())}
-		if r != released.V01 { // its output and exit codes also hold for today's command line
-			programs = append(programs, current)
-		}
-		for _, program := range programs {
+		for _, program := range withProgramOf(r) {
 			s := start(t, current, "--data=:memory:")
 			s.expect(201, "PUT "+semaphores+"db", "limit=1")
 			paths := map[string]string{
 				"MODULE": filepath.Join(must(r.Source()), "policies/guests/c/gold.wasm"), "PERMITD": program,
 			}
 			for _, step := range commandScripts[r] {
+				if r == released.V01 && program == current && slices.Contains(changedByRelease02, step.line) {
+					continue
+				}
 				args := []string{"PERMITD_URL=" + s.url, program}
 				for arg := range strings.FieldsSeq(step.line) {
 					args = append(args, cmp.Or(paths[arg], arg))
@@ -314,7 +335,7 @@ func TestReleasedCommandLinesWork(t *testing.T) {
 // An older server refuses fields that it does not know, and run sets some fields unasked.
 func TestRunWorksAgainstReleasedServers(t *testing.T) {
 	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) { // Release 0.1 had no run.
-		s := start(t, must(r.Program()), "--data=:memory:")
+		s := start(t, r.NeedProgram(t), "--data=:memory:")
 		for _, flags := range []string{
 			"", "--key nightly --holder anna --ttl 1m --priority 1 --attr tier=gold --cost tokens=1 --supersede main",
 		} {

@@ -11,8 +11,8 @@ import (
 )
 
 // The test downloads OpenAPI Generator, and generates a Go client from the document. testdata/generated then uses
-// that client against a server, and fails if a call goes wrong. It must also work with a server of release 0.15, which
-// refuses the field stay, so the client must send no field that its user has not set.
+// that client against a server, and fails if a call goes wrong. Under `make compat`, it must also work with a server of
+// release 0.15, which refuses the field stay. So the client must send no field that its user has not set.
 func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "java", "mvn")
@@ -50,7 +50,7 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 		}
 	}
 
-	for _, program := range []string{current, must(released.V15.Program())} {
+	for _, program := range withProgramOf(released.V15) {
 		run(t, 0, filepath.Join(dir, "client"), start(t, program, newStore(t, "file").flags()...).url)
 	}
 }

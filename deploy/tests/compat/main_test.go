@@ -1,5 +1,6 @@
 // Package compat guards two promises: what a release stored opens whole, and a program written for a release keeps
-// working. Its tests run the released programs and clients, which they build from git history.
+// working. Its tests run the released programs and clients, which they build from git history. `make test-all`
+// builds only two of the programs, and leaves the tests that need another to `make compat`.
 package compat
 
 import (
@@ -41,6 +42,14 @@ func eachRelease(t *testing.T, releases []released.Release, test func(t *testing
 			test(t, r)
 		})
 	}
+}
+
+// withProgramOf returns today's program, and before it the release's if this size of the suite has that.
+func withProgramOf(r released.Release) []string {
+	if !r.IsBuilt() {
+		return []string{current}
+	}
+	return []string{must(r.Program()), current}
 }
 
 // must is for the set-up, where an error says nothing about permitd.

@@ -35,8 +35,7 @@ const multiplyBy = "policy bind NAME builtin:weights --config attribute\ttier\n*
 // give the same statuses and beginnings in front of today's server as in front of its own, and so must today's proxy.
 func TestAProxyShowsEndUsersNoCommandAndTheSameStatuses(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	old := must(released.V16.Program())
+	old := released.V16.NeedProgram(t)
 	upstream := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(upstream.Close)
 	for name, programs := range map[string]struct{ proxy, server string }{

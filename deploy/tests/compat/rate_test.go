@@ -11,11 +11,11 @@ import (
 // balance, and no request with a rate may pass it, whichever server the request reaches.
 func TestRelease019EnforcesAStoredRateAndRefusesTheField(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release019 := released.V19.NeedProgram(t)
 	const consume, rate = "POST " + semaphores + "sms/consume", "rate=1/366d,burst=3"
 	flags := newStore(t, "redis").flags()
 	first := start(t, current, flags...)
-	old := start(t, must(released.V19.Program()), flags...)
+	old := start(t, release019, flags...)
 	first.expect(200, consume, rate).has(t, "budgets.requests.remaining=2")
 	old.expect(400, consume, rate).has(t, "field=rate")
 
@@ -50,7 +50,7 @@ func TestRelease019EnforcesAStoredRateAndRefusesTheField(t *testing.T) {
 
 func TestRelease019OpensADataDirectoryWithARateFromARequest(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release019 := released.V19.NeedProgram(t)
 	const consume = "POST " + semaphores + "sms/consume"
 	data := t.TempDir()
 	first := start(t, current, "--data", data)
@@ -58,7 +58,7 @@ func TestRelease019OpensADataDirectoryWithARateFromARequest(t *testing.T) {
 	first.expect(200, consume, "rate=2/366d")
 	first.kill()
 
-	old := start(t, must(released.V19.Program()), "--data", data)
+	old := start(t, release019, "--data", data)
 	old.expect(200, "GET "+semaphores+"sms", "").has(t, "declared=false", "definition.limit=4")
 	old.expect(200, consume, "limit=4").has(t, "budgets.requests.quota=2", "budgets.requests.remaining=0")
 	old.expect(429, consume, "")

@@ -43,11 +43,13 @@ func TestReleasedClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
 	const node = `const {Permitd} = await import(process.argv[2]); await new Permitd(process.argv[1]).acquire("closed")`
 	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) {
 		source := must(r.Source())
-		program := must(r.Program())
 		url := start(t, current, "--data=:memory:").url
-		// The command run uses the Go client over the lease channel, and acquire uses REST.
-		refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
-		refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
+		if r.IsBuilt() {
+			// The command run uses the Go client over the lease channel, and acquire uses REST.
+			program := must(r.Program())
+			refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
+			refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
+		}
 		refusesFinally(t, url, tools+"python", "-B", "-c", python, url, filepath.Join(source, "deploy/clients/python"))
 		refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url,
 			filepath.Join(source, "web/static/permitd.js"))

@@ -14,7 +14,7 @@ func pollOf(job string) string { return "wait=0&stay=10m&ttl=1h&key=" + job }
 // When this tree leads again, that lease must count as in use, and the other must still wait for its poller.
 func TestUncollectedLeasesSurviveFailoversToAndFromRelease015(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release015 := released.V15.NeedProgram(t)
 	const acquire, leases = "POST " + semaphores + "db/acquire", "GET " + semaphores + "db/leases"
 	flags := newStore(t, "redis").flags()
 	first := start(t, current, flags...)
@@ -23,7 +23,7 @@ func TestUncollectedLeasesSurviveFailoversToAndFromRelease015(t *testing.T) {
 	first.expect(423, acquire, pollOf("late")).has(t, "stay_ms=600000", "ahead=1")
 	first.expect(200, "POST /v1/release", "lease="+holder.text("lease"))
 
-	old := start(t, must(released.V15.Program()), flags...)
+	old := start(t, release015, flags...)
 	first.kill()
 	old.awaitLeading()
 	next := start(t, current, flags...)

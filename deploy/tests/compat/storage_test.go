@@ -133,6 +133,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.V16) {
 		populateList(s, a)
 	}
+	if r.Since(released.V20) {
+		populateNamedRate(s, a)
+	}
 	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -284,6 +287,18 @@ func verifyList(s *server) {
 		has(s.t, "permits.0.weight=9")
 }
 
+// populateNamedRate stores what release 0.20 added: a rate that a request has named, without a declaration.
+func populateNamedRate(s *server, a answers) {
+	a["named rate"] = s.expect(200, "POST "+semaphores+"named-rate/consume", "rate=3/366d&limit=4&cost.requests=2")
+}
+
+func verifyNamedRate(s *server) {
+	const name = semaphores + "named-rate"
+	s.expect(200, "GET "+name, "").has(s.t, "declared=false", "definition.limit=4", "status.balances.requests=1")
+	s.expect(200, "POST "+name+"/consume", "").has(s.t, "budgets.requests.quota=3", "budgets.requests.remaining=0")
+	s.expect(429, "POST "+name+"/consume", "rate=2/366d&limit=4").has(s.t, "budgets.requests.quota=2")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	if r.Since(released.V03) {
@@ -306,6 +321,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.V16) {
 		verifyList(s)
+	}
+	if r.Since(released.V20) {
+		verifyNamedRate(s)
 	}
 	verifyDefinitions(s, r, a)
 	verifyPolicy(s, a)
@@ -370,8 +388,9 @@ func verifyLeases(s *server, a answers) {
 func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 	released.Need(t)
 	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
+		program := r.NeedProgram(t)
 		data := newStore(t, kind)
-		old := start(t, must(r.Program()), data.flags()...)
+		old := start(t, program, data.flags()...)
 		a := populate(old, r)
 		old.expect(201, "PUT "+semaphores+"rate", "limit=2&min_hold=1h")
 		ended := old.expect(200, "POST "+semaphores+"rate/acquire", "")
@@ -410,7 +429,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 // Format 1 is that of release 0.1. The migration is refused while the old server runs, and on Redis also until the
 // operator confirms its end. Then it is interrupted several times, and must still bring all data over.
 func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testing.T) {
-	released.Need(t)
+	release01 := released.V01.NeedProgram(t)
 	eachStore(t, releases[:1], func(t *testing.T, r released.Release, kind string) {
 		data := newStore(t, kind)
 		refuses := func(advice string, flags ...string) {
@@ -419,7 +438,7 @@ func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testi
 				t.Errorf("no %q in\n%s", advice, out)
 			}
 		}
-		old := start(t, must(r.Program()), data.flags()...)
+		old := start(t, release01, data.flags()...)
 		a := populate(old, r)
 		refuses("still running", data.flags(oldServersStopped)...)
 		old.kill()
@@ -478,9 +497,9 @@ func interruptMigration(t *testing.T, data *store) {
 // Node 1 is emptied and refilled. Node 0 then misses a release and a new limit. The migration must take the newer data.
 func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release01 := released.V01.NeedProgram(t)
 	data := newStore(t, "redis")
-	old := start(t, must(released.V01.Program()), data.flags()...)
+	old := start(t, release01, data.flags()...)
 	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
 	testenv.NoError(t, data.clients[1].FlushAll(t.Context()).Err())
 	testenv.Await(t, "the emptied node is refilled in a new era", func() (document, bool) {
@@ -503,9 +522,9 @@ func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
 // not be granted.
 func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release01 := released.V01.NeedProgram(t)
 	data := newStore(t, "redis")
-	old := start(t, must(released.V01.Program()), data.flags()...)
+	old := start(t, release01, data.flags()...)
 	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")
 	testenv.Await(t, "the last node has the lease", func() ([]string, bool) {
 		keys := data.clients[2].Keys(t.Context(), "permitd:sem:*").Val()

@@ -194,6 +194,10 @@ func (v *visitor) useLaterAdditions(r released.Release) {
 		v.expect(201, "PUT "+semaphores+"polled", `{"limit":1,"paused":true}`)
 		v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m&ttl=1h")
 	}
+	if r.Since(released.V20) {
+		populateNamedRate(v.server, v.seen)
+		v.rest(200, "GET "+semaphores+"named-rate", "")
+	}
 }
 
 func (v *visitor) listMetricsAndRoutes() {
@@ -244,7 +248,7 @@ func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
 				exceptions = append(exceptions, regexp.MustCompile(line))
 			}
 		}
-		was := tour(start(t, must(r.Program()), "--data=:memory:"), r).shape()
+		was := tour(start(t, r.NeedProgram(t), "--data=:memory:"), r).shape()
 		is := tour(start(t, current, "--data=:memory:"), r).shape()
 		for _, field := range slices.Sorted(maps.Keys(was)) {
 			matchesField := func(e *regexp.Regexp) bool { return e.MatchString(field) }
@@ -269,10 +273,11 @@ func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
 		"--quota": "b=1/day", "--share-budget": "*:a=1/1s", "--share-quota": "*:b=1/day",
 	}
 	eachRelease(t, releases, func(t *testing.T, r released.Release) {
+		program := r.NeedProgram(t)
 		commands := [][]string{nil}
 		for i := 0; i < len(commands); i++ {
 			args := append(slices.Clone(commands[i]), "--help")
-			help := run(t, 0, must(r.Program()), args...)
+			help := run(t, 0, program, args...)
 			for _, m := range helpCommand.FindAllStringSubmatch(help, -1) {
 				if !slices.Contains([]string{"permitd", "help", "completion", "readmit"}, m[1]) {
 					commands = append(commands, append(slices.Clone(commands[i]), m[1]))

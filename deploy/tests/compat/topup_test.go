@@ -31,7 +31,7 @@ func (s *server) awaitLeading() {
 // survive.
 func TestTheKeyOfATopUpSurvivesFailoversToAndFromRelease011(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release011 := released.V11.NeedProgram(t)
 	flags := newStore(t, "redis").flags()
 	leader := start(t, current, flags...)
 	creditInvoice(leader)
@@ -56,8 +56,8 @@ func TestTheKeyOfATopUpSurvivesFailoversToAndFromRelease011(t *testing.T) {
 	}
 
 	failOverTo(current, expectRepetition)
-	failOverTo(must(released.V11.Program()), expectRepetition)
-	failOverTo(must(released.V11.Program()), expectRefusal)
+	failOverTo(release011, expectRepetition)
+	failOverTo(release011, expectRefusal)
 	failOverTo(current, expectRefusal)
 
 	expectRepetition(leader)
@@ -116,9 +116,13 @@ func TestTheKeyOfATopUpIsKeptExactlyWhenItsAmountIs(t *testing.T) {
 		"a recovery":                     {"redis", recoverWith(), forgotten},
 		"a recovery that keeps balances": {"redis", recoverWith("--recovery-pause-max=0s"), kept},
 	} {
-		for release, program := range map[string]string{"0.11": must(released.V11.Program()), "this tree": current} {
+		for _, release := range []string{"0.11", "this tree"} {
 			t.Run(name+" by "+release, func(t *testing.T) {
 				t.Parallel()
+				program := current
+				if release == "0.11" {
+					program = released.V11.NeedProgram(t)
+				}
 				data := newStore(t, c.store)
 				s := start(t, current, data.flags()...)
 				creditInvoice(s)

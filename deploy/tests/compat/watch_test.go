@@ -32,8 +32,7 @@ func (s *server) watch(topic string) (await func(path, want string)) {
 
 func TestAWatchWorksInAClusterWithRelease013(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	old := must(released.V13.Program())
+	old := released.V13.NeedProgram(t)
 	for name, programs := range map[string]struct{ leader, follower string }{
 		"old leader":   {old, current},
 		"old follower": {current, old},

@@ -195,7 +195,7 @@ func giveUpDuringStall(t *testing.T, a *actor) {
 
 // A server before 0.5 lets the late attempt take the lease over.
 func stallAtOlderServer(t *testing.T, a *actor) {
-	s := startFor(t, releasedProgram(t, released.V04), client.Config{URL: "http://"}, "--data", ":memory:")
+	s := startFor(t, released.V04.NeedProgram(t), client.Config{URL: "http://"}, "--data", ":memory:")
 	file := workFile(t)
 	c := s.stall(a, request{Limit: 1, ReleaseOnDisconnect: true}, file)
 	c.expect("granted")

@@ -39,12 +39,7 @@ func serverProgram(t *testing.T) string {
 	return current
 }
 
-func lastRelease(t *testing.T) string { return releasedProgram(t, released.Last) }
-
-func releasedProgram(t *testing.T, r released.Release) string {
-	released.Need(t)
-	return must(r.Program())
-}
+func lastRelease(t *testing.T) string { return released.Last.NeedProgram(t) }
 
 // start starts the permitd under test with these flags of serve, and waits until it is ready.
 func start(t *testing.T, args ...string) *permitd {

@@ -53,7 +53,10 @@ func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
 	for _, release := range released.All[1:] {
-		old := build(t, release)
+		if !release.IsBuilt() {
+			continue
+		}
+		old := release.NeedProgram(t)
 		a := newServer(t)
 		b := newServer(t)
 		nodes := startRedis(t, 2)

@@ -12,9 +12,7 @@ import (
 // finished, a rollback to it is possible, so neither may be stored.
 func TestDefinitionsDuringAnUpgradeStayWhatRelease03CanRun(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	old, err := released.V03.Program()
-	testenv.NoError(t, err)
+	old := released.V03.NeedProgram(t)
 	s := newServer(t)
 	node := startRedis(t, 1)[0]
 	file := filepath.Join(t.TempDir(), "limits.yaml")

@@ -60,7 +60,7 @@ func (s *server) assertClosed(after, want string) {
 
 // serveLists starts this release on a store with the lists, and also returns release 0.15 and the file of definitions.
 func serveLists(t *testing.T) (s *server, store []string, previous, file string) {
-	previous = build(t, released.V15)
+	previous = released.V15.NeedProgram(t)
 	store = []string{"--data", t.TempDir()}
 	file = testenv.TempFile(t, closedByAList)
 	s = newServer(t)
@@ -70,7 +70,7 @@ func serveLists(t *testing.T) (s *server, store []string, previous, file string)
 	return s, store, previous, file
 }
 
-func TestCommandsOfTheLastReleaseCarryAListAlong(t *testing.T) {
+func TestCommandsOfRelease015CarryAListAlong(t *testing.T) {
 	t.Parallel()
 	s, _, previous, _ := serveLists(t)
 	before := s.definitions()
@@ -96,7 +96,7 @@ func TestCommandsOfTheLastReleaseCarryAListAlong(t *testing.T) {
 	expect(t, 0, "", "import", "--dry-run", "--exit-code", file, "--url", s.URL)
 }
 
-func TestALeaderOfTheLastReleaseNeverGrantsWhatAListHasClosed(t *testing.T) {
+func TestALeaderOfRelease015NeverGrantsWhatAListHasClosed(t *testing.T) {
 	t.Parallel()
 	s, store, previous, file := serveLists(t)
 	before := s.definitions()
@@ -140,7 +140,7 @@ func TestALeaderOfTheLastReleaseNeverGrantsWhatAListHasClosed(t *testing.T) {
 	s.assertClosed("the next upgrade", "403 Forbidden")
 }
 
-func TestStepsWhoseModulesALeaderOfTheLastReleaseHasDeletedCanBeRemoved(t *testing.T) {
+func TestStepsWhoseModulesALeaderOfRelease015HasDeletedCanBeRemoved(t *testing.T) {
 	t.Parallel()
 	s, store, previous, _ := serveLists(t)
 	run := func(line string) {
@@ -167,12 +167,12 @@ func TestStepsWhoseModulesALeaderOfTheLastReleaseHasDeletedCanBeRemoved(t *testi
 // A dry run with a read token runs the server's built-in modules in the command, so they must not change.
 func TestTheBuiltinModulesAreThoseOfTheLastRelease(t *testing.T) {
 	t.Parallel()
-	previous := build(t, released.V15)
+	previous := released.Last.NeedProgram(t)
 	for _, name := range []string{"builtin:hours", "builtin:shares", "builtin:size", "builtin:weights"} {
 		out, err := testenv.Command(previous, "policy", "check", name, "--json").Output()
 		testenv.NoError(t, err)
 		if want := fmt.Sprintf("%x", sha256.Sum256(policies.BuiltinModule(name))); !strings.Contains(string(out), want) {
-			t.Errorf("%s: release 0.15 has %s, want the SHA-256 %s", name, out, want)
+			t.Errorf("%s: the last release has %s, want the SHA-256 %s", name, out, want)
 		}
 	}
 }

@@ -37,17 +37,9 @@ func fromEachOlderFormat(t *testing.T, test func(t *testing.T, previous string, 
 	for format, release := range byFormat {
 		t.Run(release.String(), func(t *testing.T) {
 			t.Parallel()
-			test(t, build(t, release), format)
+			test(t, release.NeedProgram(t), format)
 		})
 	}
-}
-
-// build returns the binary of a release.
-func build(t *testing.T, release released.Release) string {
-	released.Need(t)
-	program, err := release.Program()
-	testenv.NoError(t, err)
-	return program
 }
 
 // These are the exit codes of permitd that the tests expect.
