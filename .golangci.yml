@@ -1,15 +1,21 @@
 version: "2"
 
-# staticcheck, which also finds unused code, runs on its own: see .ci/lint.sh.
+# One pass of golangci-lint 2.12.2 stands in for go vet and staticcheck, so that the tree is type-checked once:
+#   - govet has all 35 analyzers of Go 1.26's vet.
+#   - staticcheck and unused have the checks of staticcheck 0.8.2 with `-checks inherit,SA*`, except SA9010, which is about
+#     `defer f()` where f returns a function. So make release-check also runs staticcheck itself.
 linters:
   default: none
   enable: # few, and each finds mistakes
     - errcheck
     - errorlint
     - gocritic
+    - govet
     - ineffassign
     - nolintlint
+    - staticcheck
     - unconvert
+    - unused
   settings:
     errcheck:
       exclude-functions: # nobody can do anything about the terminal
@@ -23,9 +29,19 @@ linters:
       disable-all: true
       enabled-checks:
         - initClause # a call hides in the header of an if or a switch
+    govet:
+      disable:
+        - inline # go fix has it
     nolintlint:
       require-explanation: true
       require-specific: true
+    staticcheck: # what staticcheck itself leaves out, except SA9003
+      checks: [all, "-QF*", -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -ST1023]
+  exclusions:
+    rules:
+      - path: deprecated_client_test\.go # golangci-lint does not read this file's lint:file-ignore
+        linters: [staticcheck]
+        text: SA1019
 
 issues:
   max-issues-per-linter: 0

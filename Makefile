@@ -1,7 +1,7 @@
-# Every target is a line of `make help`.
+# Every target is a line of `make help`, and each line that begins with ##@ is a heading there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci release-check deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -18,17 +18,40 @@ SCENETIME   ?= 2m
 # The compiler is faster if it collects garbage less often. The limit keeps its peak memory as low as with Go's defaults.
 BUILD_ENV   := $(if $(GOGC),,GOGC=400 GOMEMLIMIT=$(or $(GOMEMLIMIT),1400MiB))
 
-help: ## this list
-	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/  make \1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "%-22s %s\n", $$1, $$2 }'
-
-# `go run` would leave the server running when make is terminated. -buildvcs=false is for a checkout that another user
-# owns, which git refuses to read.
-.run/permitd:
-	@[ "$$($(GO) list -f '{{.Stale}}' ./server/command)" = false ] || echo "Compiling permitd. The first time, that takes a few minutes."
-	$(BUILD_ENV) $(GO) build -buildvcs=false -o .run/permitd .
+##@ Every day
 
 run: .run/permitd ## serve on 127.0.0.1:7707 from ./permitd-data
 	.run/permitd
+
+test-short: ## the quick tests that need only Go, which is go test -short
+	@.ci/test.sh short $(TESTFLAGS)
+
+test: ## the tests of the Go program; installs Redis. TESTFLAGS go to go test
+	@.ci/test.sh core $(TESTFLAGS)
+
+fmt: ## format Go and Java (needs Maven); LANGUAGES=go for Go alone
+ifneq ($(filter go modules guests,$(FORMATTED)),)
+	$(GOFUMPT) -l -w .
+endif
+ifneq ($(filter java,$(FORMATTED)),)
+	$(SPOTLESS):apply
+endif
+
+lint: ## install and run the linters and type checkers; LANGUAGES="go python" for some
+	@.ci/lint.sh $(LANGUAGES)
+
+##@ Before a merge or a release
+
+test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and the released clients; installs all that they need
+	@.ci/test.sh all $(TESTFLAGS)
+
+ci: ## what CI runs (needs root and micromamba)
+	@.ci/run
+
+release-check: ## the long checks that a release needs besides CI (hours; needs root and micromamba); STEPS="race sim" for some
+	@.ci/release-check.sh $(STEPS)
+
+##@ Running and building
 
 quorum: .run/permitd ## serve on SERVER_PORTS="7707 7708" from Redis nodes on NODE_PORTS="6381 6382 6383"; installs Redis
 	@.ci/tools.sh core
@@ -40,52 +63,73 @@ cluster: tools ## run what deploy/compose.yaml describes without Docker; PROFILE
 build: ## build ./permitd
 	$(BUILD_ENV) CGO_ENABLED=0 $(GO) build -trimpath -o permitd .
 
-test: ## the tests of the Go program; installs Redis. TESTFLAGS go to go test
-	@.ci/test.sh core $(TESTFLAGS)
-
-test-short: ## the quick tests that need only Go, which is go test -short
-	@.ci/test.sh short $(TESTFLAGS)
-
-test-go: ## make test with the slow tests, all seeds and the suites of whole clusters; installs Redis
-	@.ci/test.sh go $(TESTFLAGS)
-
-test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and make compat; installs all that they need
-	@.ci/test.sh all $(TESTFLAGS)
-
-compat: ## the tests that need a released program or the git history
-	@.ci/test.sh compat $(TESTFLAGS)
-
-cold-test: ## make test with empty caches, in temporary folders (needs Linux)
-	@.ci/cold.sh test
-
-cold-test-all: ## make test-all with empty caches, in temporary folders (needs Linux)
-	@.ci/cold.sh test-all
-
-race: ## make test-go under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
-	@.ci/test.sh go -race -shuffle=on -parallel 3 $(TESTFLAGS)
-
-repeat: ## repeat the tests REPEATS=3 times, to find those that fail by chance (needs Linux, and about an hour); CLOCKS=virtual or real for one part
-	@.ci/tools.sh core
-	@.ci/repeat.sh $(CLOCKS)
-
-ci: ## what CI runs (needs root and micromamba)
-	@.ci/run
-
-deploy-check: ## the part of make test-all that checks the deployment files and runs the cluster of compose.yaml
-	$(GO) test -count=1 -run 'TestTheImageAndTheUnit|TestTheDashboard' ./deploy/tests/platforms
-	$(GO) test -C deploy/tests/check -count=1 -timeout 15m -v .
-
-redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
-	deploy/redis-matrix.sh
-
-platforms: ## test on an emulated arm64, the Kubernetes files against a real API server, and the files for Caddy and Traefik (needs apt-get, and micromamba or conda)
-	deploy/tests/platforms/run.sh
-
 release: ## build archives for all systems, the client packages, an SBOM and checksums into dist/; the version is RELEASE_TAG, or else that of git describe
 	deploy/release.sh
 
 tools: ## install what make test-all needs, from redis-server to Node (uses apt-get and sudo)
 	@.ci/tools.sh
+
+# `go run` would leave the server running when make is terminated. -buildvcs=false is for a checkout that another user
+# owns, which git refuses to read.
+.run/permitd:
+	@[ "$$($(GO) list -f '{{.Stale}}' ./server/command)" = false ] || echo "Compiling permitd. The first time, that takes a few minutes."
+	$(BUILD_ENV) $(GO) build -buildvcs=false -o .run/permitd .
+
+##@ Generated files
+
+docs: ## write the manual's tables of commands, flags, metrics and endpoints anew
+	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
+
+openapi: ## write the documents in openapi/ anew, from the comments and types under server/
+	$(SWAG) fmt -d server -g doc.go
+	@$(MAKE) -s openapi/into INTO=openapi
+
+screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
+	$(GO) test -count=1 -timeout 0 ./web/tests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
+
+guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32, npm)
+	$(MAKE) -C policies/guests
+
+openapi/into:
+	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g doc.go --ot json --requiredByDefault -o $$swagger && \
+		$(GO) run ./openapi/generate $$swagger/swagger.json $(INTO) && rm -rf $$swagger
+
+##@ Parts of make ci
+
+test-go: ## make test with the slow tests, all seeds and the suites of whole clusters; installs Redis
+	@.ci/test.sh go $(TESTFLAGS)
+
+deploy-check: ## the part of make test-all that checks the deployment files and runs the cluster of compose.yaml
+	$(GO) test -count=1 -run 'TestTheImageAndTheUnit|TestTheDashboard' ./deploy/tests/platforms
+	$(GO) test -C deploy/tests/check -count=1 -timeout 15m -v .
+
+apicheck: ## fail where the Go API or the OpenAPI document breaks programs written for the last release
+	deploy/tests/compat/apicheck.sh
+
+openapicheck: ## fail where make openapi would change a document
+	@new=$$(mktemp -d) && $(MAKE) -s openapi/into INTO=$$new && \
+		for document in $$new/*; do cmp $$document openapi/$${document##*/} || exit 1; done && rm -rf $$new || { echo "run make openapi"; exit 1; }
+
+fmtcheck: ## fail where fmt would change something
+ifneq ($(filter go modules guests,$(FORMATTED)),)
+	@changed=$$($(GOFUMPT) -l .) && [ -z "$$changed" ] || { echo "make fmt would change:"; echo "$$changed"; exit 1; }
+endif
+ifneq ($(filter java,$(FORMATTED)),)
+	$(SPOTLESS):check
+endif
+
+tidy: ## fail where go mod tidy would change something
+	$(GO) mod tidy -diff
+	$(GO) -C deploy/tests/check mod tidy -diff
+	$(GO) -C deploy/bench/peers/etcd mod tidy -diff
+
+##@ Parts of make release-check
+
+compat: ## the tests against every released program, of which make test-all builds only two
+	@.ci/test.sh compat $(TESTFLAGS)
+
+race: ## make test-go under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
+	@.ci/test.sh go -race -shuffle=on -parallel 3 $(TESTFLAGS)
 
 sim: ## run SEEDS=200 seeds of each simulation: the rules, the replication, the whole engine, and clients with their servers; promises and watches, which are slow, get a tenth
 	$(GO) test -vet=off -count=1 -timeout 0 -run '^TestSimulation' -skip OfPromises ./engine/semaphore ./engine/quorum ./engine ./server/client -sim.seeds=$(SEEDS)
@@ -117,64 +161,17 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, r
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=RandomPrograms -sim.seeds=20
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=Alike/frozen -outage=70s
 
-bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
-	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
-	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/tests
+redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
+	deploy/redis-matrix.sh
 
-bench-peers: tools ## measure beside Redisson and etcd, which it downloads (needs Maven and Java 17)
-	$(GO) run ./deploy/bench -time $(BENCHTIME) peers
+##@ Other checks and measurements
 
-guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32, npm)
-	$(MAKE) -C policies/guests
+platforms: ## test on an emulated arm64, the Kubernetes files against a real API server, and the files for Caddy and Traefik (needs apt-get, and micromamba or conda)
+	deploy/tests/platforms/run.sh
 
-lint: ## install and run the linters and type checkers; LANGUAGES="go python" for some
-	@.ci/lint.sh $(LANGUAGES)
-
-docs: ## write the manual's tables of commands, flags, metrics and endpoints anew
-	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
-
-screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
-	$(GO) test -count=1 -timeout 0 ./web/tests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
-
-openapi: ## write the documents in openapi/ anew, from the comments and types under server/
-	$(SWAG) fmt -d server -g doc.go
-	@$(MAKE) -s openapi/into INTO=openapi
-
-openapicheck: ## fail where make openapi would change a document
-	@new=$$(mktemp -d) && $(MAKE) -s openapi/into INTO=$$new && \
-		for document in $$new/*; do cmp $$document openapi/$${document##*/} || exit 1; done && rm -rf $$new || { echo "run make openapi"; exit 1; }
-
-apicheck: ## fail where the Go API or the OpenAPI document breaks programs written for the last release
-	deploy/tests/compat/apicheck.sh
-
-openapi/into:
-	@swagger=$$(mktemp -d) && $(SWAG) init -q -d server,policies -g doc.go --ot json --requiredByDefault -o $$swagger && \
-		$(GO) run ./openapi/generate $$swagger/swagger.json $(INTO) && rm -rf $$swagger
-
-fmt: ## format Go and Java (needs Maven); LANGUAGES=go for Go alone
-ifneq ($(filter go modules guests,$(FORMATTED)),)
-	$(GOFUMPT) -l -w .
-endif
-ifneq ($(filter java,$(FORMATTED)),)
-	$(SPOTLESS):apply
-endif
-
-fmtcheck: ## fail where fmt would change something
-ifneq ($(filter go modules guests,$(FORMATTED)),)
-	@changed=$$($(GOFUMPT) -l .) && [ -z "$$changed" ] || { echo "make fmt would change:"; echo "$$changed"; exit 1; }
-endif
-ifneq ($(filter java,$(FORMATTED)),)
-	$(SPOTLESS):check
-endif
-
-tidy: ## fail where go mod tidy would change something
-	$(GO) mod tidy -diff
-	$(GO) -C deploy/tests/check mod tidy -diff
-	$(GO) -C deploy/bench/peers/etcd mod tidy -diff
-
-cover: ## coverage of all packages by all tests, in cover.out
-	$(GO) test -coverprofile=cover.out -coverpkg=./... ./...
-	$(GO) tool cover -func=cover.out | tail -1
+repeat: ## repeat the tests REPEATS=3 times, to find those that fail by chance (needs Linux, and about an hour); CLOCKS=virtual or real for one part
+	@.ci/tools.sh core
+	@.ci/repeat.sh $(CLOCKS)
 
 fuzz: ## run each fuzz target for FUZZTIME=10s
 	@for package in $$($(GO) list ./...); do \
@@ -183,3 +180,23 @@ fuzz: ## run each fuzz target for FUZZTIME=10s
 			$(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $$package || exit 1; \
 		done; \
 	done
+
+cover: ## coverage of all packages by all tests, in cover.out
+	$(GO) test -coverprofile=cover.out -coverpkg=./... ./...
+	$(GO) tool cover -func=cover.out | tail -1
+
+cold-test: ## make test with empty caches, in temporary folders (needs Linux)
+	@.ci/cold.sh test
+
+cold-test-all: ## make test-all with empty caches, in temporary folders (needs Linux)
+	@.ci/cold.sh test-all
+
+bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
+	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
+	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/tests
+
+bench-peers: tools ## measure beside Redisson and etcd, which it downloads (needs Maven and Java 17)
+	$(GO) run ./deploy/bench -time $(BENCHTIME) peers
+
+help: ## this list
+	@awk -F ':[^#]*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

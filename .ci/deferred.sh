@@ -10,9 +10,4 @@ shift
 package=$("${GO:-go}" list -find .)
 tests=$(awk -v package="$package" '$1 == package && !seen[$2]++ { printf "%s%s", bar, $2; bar = "|" }' "$TESTENV_DEFERRED")
 [ -z "$tests" ] || set -- "-test.run=^($tests)\$" "$@"
-
-# CI runs make sim at the same time, which has all seeds of these packages' simulations.
-case $package in
-*/engine | */engine/quorum | */engine/semaphore) set -- "-test.skip=^TestSimulation" "$@" ;;
-esac
 exec "$binary" "$@"

@@ -8,7 +8,7 @@ baseline=4e410f4223076823166ae50eefed56030075486b
 # A file keeps its exemption when it moves. These expressions turn its path at $baseline into today's.
 moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#deploy/tests/conformance/\1#'
 go=${GO:-go}
-staticcheck=("$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*')
+tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
 golangci_version=2.12.2
 actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 venv=$PWD/deploy/clients/.venv
@@ -49,11 +49,13 @@ golangci_lint() {
 }
 
 lint_go() {
-	local tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
-	check "$go" vet -tags "$tags" ./...
 	check "$go" fix -tags "$tags" -stringsbuilder=false -diff ./...
-	check "${staticcheck[@]}" -tags "$tags" ./...
 	check golangci_lint run --build-tags "$tags" ./...
+}
+
+# lint_staticcheck is for make release-check. It runs a newer staticcheck than golangci-lint has.
+lint_staticcheck() {
+	check "$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*' -tags "$tags" ./...
 }
 
 lint_modules() {
@@ -92,7 +94,7 @@ lint_java() {
 }
 
 lint_scripts() {
-	select_new '*.sh' && check shellcheck "${files[@]}"
+	select_new '*.sh' && check shellcheck --external-sources "${files[@]}"
 	select_new '*.lua' && check luacheck "${files[@]}" --quiet --no-color --std lua51 --no-max-line-length --read-globals redis KEYS ARGV
 	check "${actionlint[@]}"
 }
@@ -105,8 +107,12 @@ lint_guests() {
 	done
 }
 
+# .ci/run names these too, in two steps.
 [ $# -gt 0 ] || set -- go modules python javascript java scripts guests
-[ "$*" = go ] || .ci/tools.sh lint || exit # lint_go fetches its own linters.
+case $* in
+go | "go modules" | staticcheck) ;; # These fetch their own linters.
+*) .ci/tools.sh lint || exit ;;
+esac
 for language; do
 	declare -F "lint_$language" >/dev/null || { echo "unknown language $language: see $0"; exit 2; }
 	"lint_$language"

@@ -1,4 +1,5 @@
-# Runs .ci/run, make test-go on Go 1.27 and macOS, the clients, Redis and the balancers on their newest versions, make race, make sim, make model-check, make mutate, govulncheck, the portable tests on other systems, and the image; for a tag also make release, and publishes what that has made.
+# Every push runs .ci/run, govulncheck, the portable tests on other systems, the image, and the newest versions of Go, the runtimes and
+# the balancers. A tag also runs make release-check, and then publishes what make release has made. Other pushes run five of its steps.
 name: CI
 on:
   push:
@@ -14,16 +15,32 @@ jobs:
     container:
       image: golang:1.26-bookworm # root on Debian, so that make tools can install what tests start
       options: --init --cap-add SYS_ADMIN # tests leave orphans to reap, and one needs a PID namespace
-    timeout-minutes: 70
+    timeout-minutes: 50
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # the compatibility tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v3 # for Rust and golangci-lint
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
-      - run: SKIP_REDIS_MATRIX=1 .ci/run # The job newest-redis runs that step.
+      - run: .ci/run
+
+  release-check:
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-latest
+    container:
+      image: golang:1.26-bookworm
+      options: --init --cap-add SYS_ADMIN
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v5
+        with: {fetch-depth: 0}
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v3
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
+      - run: make release-check
 
   newest-redis:
+    if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
       image: golang:1.26-bookworm
@@ -82,6 +99,7 @@ jobs:
       - run: go test -run 'Nginx|Balancers|BehindEachProxy' ./server/command/tests ./deploy/tests/platforms
 
   race:
+    if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
       image: golang:1.26-bookworm
@@ -92,6 +110,7 @@ jobs:
       - run: make race
 
   sim:
+    if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
@@ -101,6 +120,7 @@ jobs:
       - run: make sim
 
   model-check:
+    if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
@@ -110,6 +130,7 @@ jobs:
       - run: make model-check
 
   mutate:
+    if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
       image: golang:1.26-bookworm
@@ -168,7 +189,7 @@ jobs:
   release:
     if: startsWith(github.ref, 'refs/tags/v')
     # The newest-* jobs are left out, because another project's release can break them at any time.
-    needs: [ci, race, sim, model-check, mutate, govulncheck, platforms, image]
+    needs: [ci, release-check, govulncheck, platforms, image]
     runs-on: ubuntu-latest
     permissions:
       contents: write

@@ -74,7 +74,8 @@ func get(url string) (string, error) {
 	return string(text), err
 }
 
-// The image has no C library. Compiling without cgo takes minutes, so this only checks that no package needs it. CI runs make build.
+// The image has no C library. Compiling without cgo takes minutes, so this only checks that no package needs it.
+// CI compiles everything without cgo.
 func TestTheProgramNeedsNoCgo(t *testing.T) {
 	t.Parallel()
 	run(t, "env", "CGO_ENABLED=0", "go", "list", "-C", "../../..", "-deps", ".")

@@ -38,7 +38,7 @@ func TestPoliciesAreBoundAndTriedAsInRelease5a33b60(t *testing.T) {
 		{binding: &client.Binding{Mode: "enforce"}, policy: true},
 		{binding: nil},
 	} {
-		s, err := c.Bind(ctx, "db", step.binding) //nolint:staticcheck // as above
+		s, err := c.Bind(ctx, "db", step.binding)
 		if err != nil {
 			t.Fatalf("Bind(%+v): got %v, want no error", step.binding, err)
 		}

@@ -1,0 +1,45 @@
+#!/bin/sh
+# Runs the checks that a release needs besides CI, or those of them that the arguments name. It continues after a failure, and ends
+# with a table of results and minutes. Like .ci/run, it needs root on Debian, a full clone, Go and micromamba.
+# shellcheck disable=SC2086,SC2317,SC2329 # The list of steps is unquoted, and step calls the functions.
+set -eu
+cd "$(dirname "$0")/.."
+
+# The quick steps come first.
+steps="build redis-matrix replay staticcheck newest-go compat sim model-check race chaos mutate"
+[ $# -gt 0 ] || set -- $steps
+for name; do
+	case " $steps " in
+	*" $name "*) ;;
+	*) echo "unknown step $name: the steps are $steps" >&2; exit 2 ;;
+	esac
+done
+
+# shellcheck source=.ci/steps.sh
+. .ci/steps.sh
+
+# replays_exactly checks that a seed gives the same trace twice with one schedule, and another trace with another schedule.
+replays_exactly() {
+	set -- make -s replay PACKAGE=./engine/quorum TEST=TestSimulation SEED=1
+	for run in first:1 second:1 other:2; do
+		trace=$work/${run%:*}
+		"$@" SCHEDULE="${run#*:}" >"$trace" || { cat "$trace"; return 1; }
+	done
+	cmp "$work/first" "$work/second" || { echo "two runs of one schedule gave different traces"; return 1; }
+	! cmp -s "$work/first" "$work/other" || { echo "two schedules gave the same trace, so the trace shows nothing"; return 1; }
+}
+
+check() {
+	case $1 in
+	build) make build && serves_without_cgo "$PWD/permitd" ;;
+	replay) replays_exactly ;;
+	staticcheck) make lint LANGUAGES=staticcheck ;;
+	newest-go) GOTOOLCHAIN=$newest_go make test-short ;;
+	*) make "$1" ;;
+	esac
+}
+
+for name; do step "$name" check "$name"; done
+
+failed=$(failed_steps)
+[ -z "$failed" ] || { echo "To repeat the steps that have failed, run: make release-check STEPS=\"$failed\""; exit 1; }
