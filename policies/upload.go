@@ -159,7 +159,8 @@ func skipsConstructors(module []byte) bool {
 }
 
 // compile checks a module and makes a program of it. If the compiler fails through no fault of the module, as with a
-// full disk, the program is interpreted.
+// full disk, the program is interpreted. ErrBusy and ErrCompilerStart are returned instead: the first passes, and the
+// second is a bug that the program's author must see.
 func (h *Host) compile(ctx context.Context, engineKind Engine, sum string, module []byte) (*program, error) {
 	m, interruptible, err := inspect(module)
 	if err != nil {
@@ -168,7 +169,7 @@ func (h *Host) compile(ctx context.Context, engineKind Engine, sum string, modul
 	if engineKind == Compiler {
 		p, err := h.compiler.compile(ctx, sum, m, interruptible)
 		_, refused := errors.AsType[*Refusal](err)
-		if err == nil || refused || errors.Is(err, ErrBusy) || ctx.Err() != nil {
+		if err == nil || refused || errors.Is(err, ErrBusy) || errors.Is(err, ErrCompilerStart) || ctx.Err() != nil {
 			return p, err
 		}
 		h.log.Warn("a policy runs interpreted, which is slower: the compiler does not work here",

@@ -65,6 +65,9 @@ func (pr *Presenter) ProblemOf(err error) *Problem {
 		return pr.NoLeader()
 	}
 	p := NewProblem(KindInternal, "internal server error; the log has the cause under this request_id")
+	if errors.Is(err, policies.ErrCompilerStart) {
+		p.Detail = policies.ErrCompilerStart.Error() // The output of the process is only for the log.
+	}
 	p.cause = err
 	return p
 }

@@ -184,6 +184,15 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 	}
 }
 
+func TestACompilerThatNeverBeganIsAServerErrorThatLinksTheManual(t *testing.T) {
+	t.Parallel()
+	p := new(Presenter).ProblemOf(fmt.Errorf("%w (exit status 1: s3cret)", policies.ErrCompilerStart))
+
+	assert.Equal(t, "the status", p.Status, http.StatusInternalServerError)
+	assert.Contains(t, p.Detail, "ended before it began to compile", "/docs/go#embedding-a-server")
+	assert.Lacks(t, p.Detail, "s3cret")
+}
+
 func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../web/docs/api.md")
