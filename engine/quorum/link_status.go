@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"strings"
 	"time"
@@ -59,7 +60,18 @@ func (l *link) describe() (state, reason string) {
 	case l.r.reign != nil && l.ballot.term == 0:
 		return NodeOut, describeError(l.err)
 	}
-	return NodeUp, l.record.Warning
+	return NodeUp, strings.Trim(l.record.Warning+"; "+l.durabilityNote(l.record), "; ")
+}
+
+// durabilityNote says why a node is not durable, or that the node contradicts Config.Durable. Otherwise it returns "".
+func (l *link) durabilityNote(record Record) string {
+	switch {
+	case record.NotDurable == "", record.MayBeDurable && l.r.cfg.Durable:
+		return ""
+	case l.r.cfg.Durable:
+		return "it is declared durable, but " + record.NotDurable + ", so a crash can lose leases unnoticed"
+	}
+	return "it does not count as durable, because " + record.NotDurable
 }
 
 // updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Replica.mu.
@@ -135,6 +147,13 @@ func (l *link) logWarnings(record Record) {
 		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
 		l.logged.warning = record.Warning
 		l.logged.warnedAt = time.Now()
+	}
+	if note := l.durabilityNote(record); note != "" && note != l.durabilityNote(l.record) {
+		level := slog.LevelInfo // Many nodes are not durable on purpose.
+		if r.cfg.Durable {
+			level = slog.LevelWarn
+		}
+		r.cfg.Log.Log(context.Background(), level, "node may lose data in a restart", "node", l.node.Name(), "reason", note)
 	}
 	firstPoll := l.record.Time.IsZero()
 	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable

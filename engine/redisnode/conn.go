@@ -68,8 +68,8 @@ type conn struct {
 	runID           string // runID is the server's run_id.
 	incarnationID   string // incarnationID changes when the server restarts or has been a Redis replica.
 	initialVote     string // initialVote is the field .promised as the connection began.
-	durable         bool   // durable says that every write is on disk before it is answered.
-	replicated      bool   // replicated says that the server shows a sign of replication.
+	durability      durability
+	whyNoFlush      string // whyNoFlush is quorum.Record.NotDurable.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
 	neverUsed       bool   // neverUsed is quorum.Record.NeverUsed.
 	lowMemory       bool
@@ -132,8 +132,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	c.limits = c.node.limitsOf(c.runID)
 	c.incarnationID = s.incarnationID(storedIncarnation)
 	c.neverUsed = unused.Val() == int64(1)
-	c.durable = s.durable
-	c.replicated = s.replicated()
+	c.durability = s.durability()
 	return nil
 }
 
@@ -190,7 +189,8 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	pipe := c.redis.Pipeline()
 	query := queueServerQuery(ctx, pipe)
 	// Without a term, promise.lua only reads the record.
-	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.incarnationID, c.durable)
+	durable := c.durability.keepsData(false)
+	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.incarnationID, durable)
 	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
 	s, err := query.result(c.node.mode, err)
@@ -198,11 +198,17 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		return quorum.Record{}, err
 	}
 	incarnationChanged := s.incarnationID(c.incarnationID) != c.incarnationID
-	durabilityChanged := s.durable != c.durable || (c.declaredDurable && s.replicated() != c.replicated)
+	now := s.durability()
+	durabilityChanged := now.keepsData(false) != durable ||
+		now.keepsData(c.declaredDurable) != c.durability.keepsData(c.declaredDurable)
 	if incarnationChanged || durabilityChanged {
-		return quorum.Record{}, errors.New("its replication or its appendfsync was changed")
+		return quorum.Record{}, errors.New("its replication, its appendfsync or its io-threads was changed")
 	}
-	c.replicated = s.replicated()
+	c.durability = now
+	c.whyNoFlush = ""
+	if !now.distrusted { // Otherwise other settings would not help.
+		c.whyNoFlush = s.whyNoFlush()
+	}
 	values, err := answer.Slice()
 	if err != nil {
 		return quorum.Record{}, explain(err)
@@ -246,7 +252,7 @@ func (c *conn) adoptIncarnation(s serverInfo, vote string) bool {
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
 	newestSeen := c.node.history.lastBatch()
 	c.declaredDurable = cluster.Durable
-	c.beginScript(promiseScript, c.incarnationID, c.keepsData(c.declaredDurable),
+	c.beginScript(promiseScript, c.incarnationID, c.durability.keepsData(c.declaredDurable),
 		p.Term, p.Replica, cluster.Name, cluster.Formerly)
 	answer, err := c.runScript(ctx)
 	if err != nil {
@@ -268,10 +274,6 @@ func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Clu
 	return c.distrustIfOutdated(ctx, record, newestSeen)
 }
 
-// keepsData reports whether the node keeps its data in a restart. What the operator declares does not hold if a Redis
-// replica may take the server's place.
-func (c *conn) keepsData(declared bool) bool { return c.durable || (declared && !c.replicated) }
-
 // Report implements quorum.Reporter.
 func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) error {
 	if !report.Seen {
@@ -281,7 +283,7 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	if report.GivenUp != "" {
 		givenUp = fmt.Sprintf("%d %s", report.GivenUpAt, report.GivenUp)
 	}
-	c.beginScript(reportScript, c.incarnationID, c.keepsData(durable),
+	c.beginScript(reportScript, c.incarnationID, c.durability.keepsData(durable),
 		report.Longest.Milliseconds(), report.Term, givenUp,
 		report.Newest, report.WitnessTerm, report.RivalTerm, report.Witnesses)
 	_, err := c.runScript(ctx)

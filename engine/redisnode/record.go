@@ -65,7 +65,9 @@ func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 
 		Server:        c.runID,
 		NeverUsed:     c.neverUsed,
-		Durable:       c.durable,
+		Durable:       c.durability.keepsData(false),
+		NotDurable:    c.whyNoFlush,
+		MayBeDurable:  c.whyNoFlush == settingsUnknown,
 		Full:          c.full,
 		LowMemory:     c.lowMemory,
 		Bulk:          true,

@@ -20,7 +20,7 @@ import (
 type serverInfo struct {
 	foundBy string // foundBy is address.mode.
 	info    map[string]string
-	durable bool // durable is set if every write is on disk before it is answered.
+	config  map[string]string // config is empty if the user may not run CONFIG GET.
 }
 
 // serverQuery is the INFO and CONFIG GET that go with each reading of the record.
@@ -30,7 +30,11 @@ type serverQuery struct {
 }
 
 func queueServerQuery(ctx context.Context, pipe redis.Pipeliner) serverQuery {
-	return serverQuery{pipe.Info(ctx), pipe.ConfigGet(ctx, "*appendfsync*")}
+	info := pipe.Info(ctx)
+	// Redis 6 refuses a second parameter, but its INFO still arrives, so checkUsable can name its version.
+	config := redis.NewMapStringStringCmd(ctx, "config", "get", "*appendfsync*", "io-threads")
+	_ = pipe.Process(ctx, config) // A pipeline only queues the command.
+	return serverQuery{info, config}
 }
 
 // result reads the answers. failed is what Exec returned: the error of any command, or of the connection.
@@ -39,10 +43,7 @@ func (q serverQuery) result(foundBy string, failed error) (serverInfo, error) {
 	if text == "" {
 		return serverInfo{}, explain(cmp.Or(q.info.Err(), failed))
 	}
-	s := serverInfo{foundBy: foundBy, info: parseInfo(text)}
-	config := q.config.Val() // It is empty if the user may not run CONFIG GET.
-	s.durable = s.info["aof_enabled"] == "1" && !s.replicated() &&
-		config["appendfsync"] == "always" && config["no-appendfsync-on-rewrite"] == "no"
+	s := serverInfo{foundBy: foundBy, info: parseInfo(text), config: q.config.Val()}
 	return s, s.checkUsable()
 }
 
@@ -125,6 +126,10 @@ func (s serverInfo) warning(full bool) string {
 	}
 	if s.hasReplicas() && s.foundBy == standalone {
 		warnings = append(warnings, "it has replicas: one that is promoted may lack the latest leases, so it does not count as durable")
+	}
+	if s.answersEarly() && !s.replicated() {
+		warnings = append(warnings,
+			"with io-threads above 1, this version can answer before it has flushed a write, so it does not count as durable")
 	}
 	if s.info["run_id"] == "" && s.info["master_replid"] == "" { // rule: a server that hides its restarts is warned of
 		warnings = append(warnings,

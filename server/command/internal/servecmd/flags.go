@@ -100,7 +100,8 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.redisKey, "redis-key", "",
 		"PEM file with the private key of --redis-cert")
 	flags.BoolVar(&s.durable, "durable-nodes", false,
-		"tell the server that the Redis nodes run with appendfsync always; needed only if they block CONFIG GET")
+		"tell the server that the Redis nodes run with appendfsync always; needed only if they block CONFIG GET, "+
+			"and ignored for a node with replicas or with I/O threads that answer before the flush")
 	flags.BoolVar(&s.failoverRisk, "accept-failover-risk", false,
 		"allow a single node behind Sentinel or in cluster mode, although a partition can then double a limit")
 	flags.DurationVar(&s.pauseMax, "recovery-pause-max", 0,
