@@ -9,7 +9,7 @@ import (
 )
 
 // If a field or a method leads from Engine to the state's generic B-trees, every package that uses an Engine compiles
-// them again. The comment of leaderOf explains that. The package in testdata then grows from 0.1 MB to over 4 MB.
+// them again. The comment of leaderOf explains that. The package in testdata then grows from 0.1 MB to over 3 MB.
 func TestAUserOfTheEngineCompilesNoBTree(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
