@@ -82,6 +82,7 @@ func (s *State) Put(
 	}
 	if !sem.declared {
 		sem.declared = true
+		sem.undeclared = false
 		sem.template = ""
 		sem.orphaned = false
 		sem.overridesPause = false

@@ -98,6 +98,11 @@ func (s *State) awaitsResentWaiters(sem *semaphore) bool {
 	return s.gathering && sem.handover.hadWaiters
 }
 
+// waitersMayReturn reports whether sem may have waiters that have yet to reach this leader.
+func (s *State) waitersMayReturn(sem *semaphore) bool {
+	return sem.handover.hadWaiters && s.now < s.loadedAt+ReturnMax
+}
+
 // awaitsFormerWaiters reports whether r is held back for the waiters of the last leader.
 func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
 	if s.awaitsResentWaiters(sem) {

@@ -59,6 +59,7 @@ var operations = []struct {
 	{6, (*generator).putTemplate},
 	{1, (*generator).deleteTemplate},
 	{2, (*generator).delete},
+	{3, (*generator).undeclare},
 	{3, (*generator).pause},
 	{4, (*generator).refill},
 	{6, (*generator).topUp},
@@ -295,6 +296,8 @@ func (g *generator) logDefinition(name string, d Definition) {
 // define enters a definition in the books. After a loss of data, a new budget may begin empty.
 func (g *generator) define(b *book, d Definition) {
 	b.define(d, g.date)
+	latest := g.now + d.BackoffMax()
+	b.backoffUntil = bounds[time.Duration]{min(b.backoffUntil.least, latest), min(b.backoffUntil.most, latest)}
 	if g.lostData || b.orphaned {
 		b.markAccountsUnknown()
 	}
@@ -450,6 +453,57 @@ func (g *generator) delete() {
 	if isTemplateName(b.name) {
 		g.inherit(b)
 	}
+}
+
+// undeclare hands a name back while it is in use, and has a waiter or a new request adopt it. Who may adopt is the
+// subject of TestSimulationOfAdoption. Here the grants and the balances must stay right.
+func (g *generator) undeclare() {
+	b := g.drawBook()
+	if isTemplateName(b.name) {
+		return
+	}
+	newRequest := func() *modelRequest {
+		r := g.newRequest(pick(g.random, tenantNames...), 1 /* cost */)
+		r.Wants = []Want{{Semaphore: b.name, Permits: 1}}
+		r.Limit = limitOnUse
+		return r
+	}
+	withRate := func(limit int, per time.Duration) Definition {
+		budgets := map[string]Budget{rateBudget: {Amount: 1, Per: per}}
+		return Definition{Limit: limit, Limits: &Limits{Budgets: budgets}}
+	}
+	declared := Definition{Limit: limitOnUse + g.random.IntN(3)}
+	if g.random.oneIn(2) {
+		declared = withRate(declared.Limit, time.Hour)
+	}
+	g.put(b.name, declared)
+	for i := 0; i < 2 && declared.HasBudgets(); i++ { // The second request has to wait.
+		r := newRequest()
+		r.Rate = &Budget{Amount: 1, Per: time.Second}
+		g.sendAcquire(r)
+		r.Rate = nil // If r comes back, it must not give its rate to a name that was created again.
+	}
+
+	g.logStep("undeclare %s", b.name)
+	after, err := g.state.Undeclare(g.now, time.Unix(1, 0), b.name, Condition{}, "")
+	g.succeeded(err)
+	b.declared = false
+	switch adoptedByWaiter := after.ChangedAt.IsZero(); {
+	case adoptedByWaiter:
+		g.define(b, withRate(limitOnUse, time.Second))
+		for _, step := range []func(){g.drainEvents, g.acquire, g.release, g.wait} {
+			step()
+		}
+	case !declared.HasBudgets():
+		g.drainEvents()
+		r := newRequest()
+		g.define(b, Definition{Limit: limitOnUse})
+		g.sendAcquire(r)
+		return
+	}
+	g.drainEvents()
+	g.inspectBook(b)
+	g.put(b.name, g.drawDefinition(b.name, false /* quick */)) // The books do not know when a rate is forgotten.
 }
 
 // The end of a run.

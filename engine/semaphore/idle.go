@@ -51,9 +51,8 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	if !unloadEarly {
 		until = max(until, sem.budgets.FullAt())
 	}
-	waitersMayReturn := sem.handover.hadWaiters && s.now < s.loadedAt+ReturnMax
 	switch {
-	case sem.orphaned && waitersMayReturn:
+	case sem.orphaned && s.waitersMayReturn(sem):
 		s.setAlarm(&sem.alarm, s.loadedAt+ReturnMax)
 	case sem.orphaned && !sem.mustStayLoaded():
 		s.dropShareBalances(sem)
