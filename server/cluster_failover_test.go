@@ -61,6 +61,8 @@ func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*servertes
 		lease.ID = p.queueAtFollower(t)
 	case strings.HasSuffix(route, "/steady-state"):
 		s.ExpectStatus(200, "POST", httpio.FleetLockPath+"pre-reboot", machine, ops, fleetlock)
+	case strings.HasSuffix(route, "/undeclare"):
+		s.ExpectStatus(200, "PUT", db, "limit=1", ops)
 	case strings.HasSuffix(route, "/resume-all"):
 		s.ExpectStatus(200, "POST", "/v1/templates/t*/pause-all", "", ops)
 	case strings.Contains(route, "/policies/") && !strings.HasPrefix(route, "PUT"):

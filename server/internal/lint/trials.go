@@ -67,15 +67,14 @@ func Lifted(name string, before, after any) []string {
 // CallerLimitsLifted is the warning for a new template that only observes, and matches names that had no template. It
 // overrides the limits that callers pass for those names. limits has examples, from the semaphores that exist now. It
 // may be empty although callers are affected, since a semaphore such as a nightly job's lock rarely exists.
-func CallerLimitsLifted(pattern string, limits map[string]int) string {
-	const examplesMax = 5
+func CallerLimitsLifted(pattern string, limits map[string]Named) string {
 	text := "the new template " + pattern +
 		" only observes; no longer enforced: any limit that callers pass for its names, as with --limit"
 	for _, name := range slices.Sorted(maps.Keys(limits))[:min(len(limits), examplesMax)] {
-		if limits[name] == semaphore.LimitMax {
+		if limits[name].Limit == semaphore.LimitMax {
 			text += ", the rate of " + name
 		} else {
-			text += fmt.Sprintf(", the limit of %d on %s", limits[name], name)
+			text += fmt.Sprintf(", the limit of %d on %s", limits[name].Limit, name)
 		}
 	}
 	return text

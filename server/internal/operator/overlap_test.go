@@ -146,6 +146,20 @@ var scenes = map[string]scene{
 		},
 		overtakers: []string{"DELETE /policies/p", "PUT /policies/p builtin:size"},
 	},
+	"a semaphore that is handed back": {
+		setUp: []string{`PUT /semaphores/db {"limit":5}`, "HOLD db"},
+		slow: []string{
+			"POST /semaphores/db/undeclare",
+			`POST /semaphores/db/undeclare | If-Match: "1", "9"`,
+			`PATCH /semaphores/db {"limit":"+1"}`,
+		},
+		overtakers: []string{
+			"POST /semaphores/db/undeclare",
+			`PATCH /semaphores/db {"paused":true}`,
+			`PATCH /semaphores/db {"ttl":"50s"}`,
+			`PUT /templates/d* {"limit":7}`,
+		},
+	},
 	// db keeps the binding when its template is deleted.
 	"a policy that a template passes on": {
 		setUp: []string{

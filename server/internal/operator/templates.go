@@ -174,9 +174,9 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	_, lookupErr := op.engine.Template(op.ctx, pattern)
 	isNew := lookupErr != nil
 	change := templateChange{given: d}
-	if isNew && d.ObserveOnly {
+	if isNew {
 		// This must come before the change, which replaces the callers' limits by that of the template.
-		change.callerLimitWarnings = op.warnOfCallerLimits(who, pattern)
+		change.named = op.namedByCallers(pattern)
 	}
 	change.mayHaveSpent = isNew && op.takesUsedNames(pattern) // The change may drop the balances that show this.
 	err = op.storeDefinition(&change.given, engine.Definition{}, func(want engine.Definition) error {
@@ -196,9 +196,9 @@ type templateChange struct {
 	// before is the zero value if the template was created.
 	before, after rules.Template
 	created       bool
-	// callerLimitWarnings and mayHaveSpent describe the names that a new template takes, as they were before.
-	callerLimitWarnings []string
-	mayHaveSpent        bool
+	// named and mayHaveSpent describe the names that a new template takes, as they were before.
+	named        map[string]lint.Named
+	mayHaveSpent bool
 }
 
 // updateTemplate calls Engine.UpdateTemplate, and notes the result in change.
@@ -238,7 +238,8 @@ func (op *Handlers) reportTemplateChange(
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if c.created {
 		takenWarnings := op.warnOfTakenNames(who, pattern, &answer.Definition, c.mayHaveSpent)
-		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, c.callerLimitWarnings)
+		callerWarnings := warnOfCallerLimits(who, pattern, &answer.Definition, c.named)
+		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerWarnings)
 	}
 	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
 		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))

@@ -65,7 +65,7 @@ type definitionEntry struct {
 
 	// callerLimits has the limits that callers have set for names which this template will only observe. It is nil
 	// unless the entry needs the warning lint.CallerLimitsLifted.
-	callerLimits map[string]int
+	callerLimits map[string]lint.Named
 
 	// checkResults has the server's answer to each definition that prefetch tried. It is nil unless prefetch has loaded
 	// the entry.
@@ -201,22 +201,23 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 	return err
 }
 
-// callerLimits returns the limits of the semaphores that match a pattern, and that callers have created.
-func callerLimits(ctx context.Context, c *client.Client, pattern string) map[string]int {
+// callerLimits returns what callers have named for the semaphores that match a pattern. It only serves warnings, so an
+// error just shortens the result.
+func callerLimits(ctx context.Context, c *client.Client, pattern string) map[string]lint.Named {
 	prefix, _, _ := strings.Cut(pattern, "*")
-	limits := map[string]int{}
-	searched := 0
+	limits := map[string]lint.Named{}
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
-		searched++
-		// The result only supplies examples for a warning, so it may be incomplete.
-		if err != nil || searched > lint.SearchMax {
-			break
-		}
-		if !s.Declared && s.Status.Template == "" && semaphore.Matches(pattern, s.Name) {
-			limits[s.Name] = s.Definition.Limit
+		isLeftToCallers := err == nil && !s.Declared && s.Status.Template == "" && !s.Definition.ObserveOnly
+		if isLeftToCallers && semaphore.Matches(pattern, s.Name) {
+			limits[s.Name] = namedOf(&s.Definition)
 		}
 	}
 	return limits
+}
+
+func namedOf(d *client.Definition) lint.Named {
+	_, hasRate := d.Lists().Budgets["requests"]
+	return lint.Named{Limit: d.Limit, HasRate: hasRate}
 }
 
 // TemplateFor returns the template that defines a name unless it is declared, or nil.

@@ -50,10 +50,37 @@ func (im *Importer) preview(
 			im.warnAll(lint.Forgotten(e.name, old, e.merged, nil /* balances */))
 			im.warnAll(lint.ZonesNotInherited(e.name, old, e.merged))
 		}
+		im.warnAll(f.callersOverridden(ctx, c, e))
 		if e.section == sectionTemplates && e.before.ObserveOnly && !e.merged.ObserveOnly {
 			im.warnAll(lint.LeftObserving(e.name, f.observingSemaphores(ctx, c, e.name), true /* mayRead */))
 		}
 	}
+}
+
+// callersOverridden warns if e would allow more than callers have named. In a real import, the server gives this
+// warning.
+func (f *File) callersOverridden(ctx context.Context, c *client.Client, e *definitionEntry) []string {
+	switch {
+	case e.section == sectionSemaphores && e.rev > 0 && e.createdByRequest && !e.before.ObserveOnly:
+		named := map[string]lint.Named{e.name: namedOf(&e.before)}
+		return lint.CallersOverridden("the declaration", named, canonical(e.merged))
+	case e.section == sectionTemplates && e.rev == 0 && !e.merged.ObserveOnly:
+		named := callerLimits(ctx, c, e.name)
+		maps.DeleteFunc(named, func(name string, _ lint.Named) bool { return f.definesOtherwise(name, e.name) })
+		return lint.CallersOverridden("the template "+e.name, named, canonical(e.merged))
+	}
+	return nil
+}
+
+// definesOtherwise reports whether the file has a definition for name that wins over the template of pattern.
+func (f *File) definesOtherwise(name, pattern string) bool {
+	for other := range f.Templates {
+		if semaphore.Matches(other, name) && semaphore.ComparePatterns(other, pattern) < 0 {
+			return true
+		}
+	}
+	_, declared := f.Semaphores[name]
+	return declared
 }
 
 // observingSemaphores returns the sorted names of the declared semaphores that match pattern, and that will have

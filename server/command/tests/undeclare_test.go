@@ -1,0 +1,110 @@
+package tests
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/lint"
+)
+
+// permitd undeclare hands a semaphore back to its callers. A text that begins with ! must not be printed.
+
+func TestGetSaysWhoDefinesASemaphoreOnItsWayToAnOperatorAndBack(t *testing.T) {
+	s := newShell(t)
+	const program = "consume mail --limit 2 --rate 5/300d --wait 0"
+	s.expectOutput(program)
+	s.expectOutput("get mail", "defined_by   its callers\n", "limit        2\n", "requests=5/7200h", "burst        requests=5\n")
+
+	s.expectOutput("edit mail --rate 9/300d,burst=4",
+		"mail now ignores the limit and the rate that its callers name; to hand it back, run `permitd undeclare mail`")
+	s.expectOutput(program)
+	s.expectOutput("get mail", "defined_by   an operator\n", "burst        requests=4\n")
+
+	s.expectOutput("undeclare mail", "keeps its limit and rate until a request names its own", "!while anybody")
+	s.expectOutput("get mail", "defined_by   nobody", "requests=9/7200h")
+
+	s.expectOutput(program)
+	s.expectOutput("get mail", "defined_by   its callers\n", "requests=5/7200h", "balance      requests=2\n")
+	s.expectOutput("undeclare mail", "!warning")
+
+	s.expectOutput("template put ma* 2 --rate 5/300d")
+	s.expectOutput("get mail", "template     ma*\n", "!defined_by")
+}
+
+func TestUndeclareRefusesWhatCallersCannotName(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("create api 2 --quota daily=9/day --ttl 1m")
+	s.expectExit(cli.ExitUsage, "", "undeclare api", "remove them first", "ttl 1m", "daily")
+	s.expectOutput("create db 2")
+	s.expectOutput("pause db")
+	s.expectExit(cli.ExitUsage, "", "undeclare db", "db is paused")
+	s.expectOutput("template put ci/* 1")
+	s.expectExit(cli.ExitUsage, "", "undeclare ci/unused", "matches the template ci/*")
+}
+
+// Callers hold r/lock with the limit 1, and have named a limit and a rate for r/both.
+func TestADefinitionThatAllowsMoreThanCallersHaveNamedWarns(t *testing.T) {
+	t.Parallel()
+	const (
+		rate, quota = "budgets: {requests: {rate: 50/1s}}", "budgets: {requests: {quota: 50, per: day}}"
+		template    = "the template r/* allows more than callers have named: it "
+		declaration = "the declaration allows more than callers have named: it "
+		none        = "!allows more"
+	)
+	for _, c := range []struct{ file, command, want string }{
+		{
+			"templates: {r/*: {" + rate + "}}", "template put r/* --rate 50/s",
+			template + "removes the limit of 3 on r/both, removes the limit of 1 on r/lock\n",
+		},
+		{
+			"templates: {r/*: {limit: 2}}", "template put r/* 2",
+			template + "raises the limit of r/lock from 1 to 2, removes the rate of r/both\n",
+		},
+		{
+			"templates: {r/*: {limit: 1, " + quota + "}}", "template put r/* 1 --quota requests=50/day",
+			template + "removes the rate of r/both\n",
+		},
+		{"templates: {r/*: {limit: 1, " + rate + "}}", "template put r/* 1 --rate 50/s", none},
+		{"templates: {r/*x: {limit: 9}}", "template put r/*x 9", none},
+		{"semaphores: {r/lock: {limit: 2}}", "resize r/lock 2", declaration + "raises the limit of r/lock from 1 to 2\n"},
+		{"semaphores: {r/both: {limit: 3}}", "edit r/both --rate=", declaration + "removes the rate of r/both\n"},
+		{"semaphores: {r/lock: {limit: 1, " + rate + "}}", "edit r/lock --rate 50/s", none},
+		{"semaphores: {r/new: {limit: 9}}", "create r/new 9", none},
+	} {
+		for _, command := range []string{"import - --dry-run", "import -", c.command} {
+			t.Run(c.command+" by "+command, func(t *testing.T) {
+				s := newShell(t)
+				s.expectOutput("acquire r/lock --limit 1 --ttl 1h")
+				s.expectOutput("consume r/both --limit 3 --rate 5/300d")
+
+				s.expectExit(0, c.file, command, c.want)
+			})
+		}
+	}
+}
+
+func TestADryRunJudgesANameByTheEntryThatWillDefineIt(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("acquire r/a --limit 1 --ttl 1h")
+	s.expectOutput("acquire r/b/1 --limit 1 --ttl 1h")
+	const file = "{semaphores: {r/a: {limit: 1}}, templates: {r/*: {limit: 9}, r/b/*: {limit: 1}}}"
+
+	s.expectExit(0, file, "import - --dry-run", "!allows more")
+	s.expectExit(0, file, "import -", "!allows more")
+}
+
+func TestANewTemplateFindsALockBehindManyOtherNames(t *testing.T) {
+	s := newShell(t)
+	for i := range lint.SearchMax + 1 {
+		response, err := testenv.HTTP.Post(fmt.Sprintf("%s/v1/semaphores/r%04d/consume?rate=1/h", s.url, i), "", nil)
+		testenv.NoError(t, err)
+		testenv.NoError(t, response.Body.Close())
+	}
+	s.expectOutput("acquire rz --limit 1 --ttl 1h")
+	const want = "it raises the limit of rz from 1 to 2, removes the rate of r0000, "
+
+	s.expectExit(0, "templates: {r*: {limit: 2}}", "import - --dry-run", want, "and 997 more")
+	s.expectOutput("template put r* 2", want, "and 997 more")
+}
