@@ -9,16 +9,23 @@ import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.
 /** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
 
 /**
+ * refillOf names what a request waits for while a budget is short. The budget of a plain rate is called requests, a name that its user never chose.
+ * @param {string} budget
+ * @param {string} [tenant] whose own budget it is
+ */
+export function refillOf(budget, tenant) {
+  const whose = tenant ? ` of the tenant ${tenant}` : ""
+  return budget === "requests" ? `the rate limit${whose}` : `the budget ${budget}${whose} to refill`
+}
+
+/**
  * whyWaiting says why the first request waits although permits are free.
  * @param {Semaphore} semaphore
  * @returns {string}
  */
 export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short}}) {
   switch (blocked?.cause) {
-    case "budget": {
-      const whose = blocked.share ? ` of the tenant ${blocked.share}` : ""
-      return `The first waits for the budget ${blocked.budget}${whose} to refill.${short >= 1000 ? ` That takes about ${span(short)}.` : ""}`
-    }
+    case "budget": return `The first waits for ${refillOf(blocked.budget, blocked.share)}.${short >= 1000 ? ` That takes about ${span(short)}.` : ""}`
     case "share": return `The tenant ${blocked.share ?? "without a name"} is at its cap of ${count(blocked.share_max)}.`
     case "reserved": return "The free permits are reserved for an older request."
     case "other_semaphore": return `The first also needs ${other ?? "another semaphore"}, and waits for that.`
@@ -50,6 +57,16 @@ export function limitOf(definition) {
   const [first, ...others] = Object.entries(definition.budgets ?? definition.share_budgets["*"] ?? {})
   if (!first) return "budgets per tenant"
   return `${first[0]} ${refills(first[1])}${others.length ? ", …" : ""}${definition.budgets ? "" : " per tenant"}`
+}
+
+/**
+ * rateFacts gives the burst of a semaphore's rate, and the rate itself unless limitOf shows it.
+ * @param {Semaphore["definition"]} definition
+ * @returns {object}
+ */
+export function rateFacts(definition) {
+  const budget = definition.budgets?.requests
+  return budget?.rate ? {Rate: !isRateLimit(definition) && refills(budget), Burst: count(capacityOf(budget))} : {}
 }
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */

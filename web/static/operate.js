@@ -10,12 +10,12 @@ const path = (name, below) => at("semaphores", name, below)
 
 /**
  * save changes a semaphore or template only if it still has the revision rev. Without rev, it only creates.
- * @param {{list?: string, name: string, rev?: number}} target
+ * @param {{list?: string, name: string, rev?: number, below?: string}} target below is the end of the path, such as /undeclare
  * @param {string} method
  * @param {object} body
  */
-export function save({list = "semaphores", name, rev}, method, body) {
-  return api(method, at(list, name), body, rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}).catch(error => {
+export function save({list = "semaphores", name, rev, below}, method, body) {
+  return api(method, at(list, name, below), body, rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}).catch(error => {
     if (error.kind !== "rev_mismatch") throw error
     throw new Error(rev ? `Somebody has changed or deleted ${name} meanwhile. Cancel, and start again.`
       : `${name} exists already. Choose another name, or cancel and edit it.`)
@@ -259,6 +259,20 @@ export const edit = s => ask({
     <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
   verb: "Save the settings",
   run: fields => saveEdit(s, fields, s.definition),
+})
+
+/** @type {(semaphore: any) => boolean} leaves out the semaphores that are plainly more than callers can name. The server checks the rest. */
+export const mayUndeclare = ({declared, definition: d}) =>
+  declared && !d.slots && !d.share_by && !d.policy && Object.keys(d.budgets ?? {}).every(budget => budget === "requests")
+
+/** @param {any} semaphore */
+export const undeclare = ({name, rev}) => ask({
+  title: `Hand ${name} back to its callers?`,
+  body: html`<p>The limit and the rate that its callers name apply again. Holders, waiters and the balance stay.</p>
+    <p>While anybody holds or waits, no request raises the limit or removes the rate. If you have lowered the limit or added a rate, undo that first.</p>
+    <p>Without a declaration, it disappears after an hour without use. Requests that name neither a limit nor a rate then fail.</p>`,
+  verb: "Undeclare it",
+  run: () => save({name, rev, below: "/undeclare"}, "POST", {}),
 })
 
 function remove({name, status: {in_use, waiting}}) {

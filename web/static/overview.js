@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {limitOf, lowestBudget, Observed, RateStrip} from "./limits.js"
+import {limitOf, lowestBudget, Observed, RateStrip, refillOf} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
@@ -207,7 +207,7 @@ const heldLong = semaphores => semaphores.filter(s => s.status.held_long && !s.s
 
 const throttledLong = semaphores => semaphores.filter(s => s.status.short_ms).map(s => ({
   name: s.name, tag: "throttled", icon: "throttled",
-  text: `${plural(s.status.waiting, "waits", "wait")} for the budget ${s.status.throttled} to refill. ` +
+  text: `${plural(s.status.waiting, "waits", "wait")} for ${refillOf(s.status.throttled)}. ` +
     `The next grant is in about ${span(Math.max(1000, s.status.short_ms))}.`,
   to: toSemaphore(s.name), toText: "See the budgets", since: waitingSince(s),
 }))

@@ -4,9 +4,9 @@ import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, whyWaiting} from "./limits.js"
+import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, rateFacts, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
-import {breakLease, edit, pause, resize, revokeLease} from "./operate.js"
+import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
 import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
 import {isList, stepsOf} from "./steps.js"
@@ -32,6 +32,16 @@ export const pauseFacts = pause => ({
   Paused: pause && html`<${Since} at=${new Date(pause.at)} ago=" ago" />${pause.by && ` by ${pause.by}`}`,
   Because: pause?.reason,
 })
+
+/**
+ * definedBy says whose limit and rate apply. A template has its own line.
+ * @param {{declared: boolean, changed_at?: string, status: {template?: string}}} semaphore
+ */
+function definedBy({declared, changed_at: changedAt, status}) {
+  if (status.template) return undefined
+  if (declared) return "an operator"
+  return changedAt ? "nobody, until a request names a limit or a rate" : "its callers"
+}
 
 export const Semaphore = () => html`<${route.value.query.view === "history" ? LeaseHistory : Current} />`
 
@@ -64,11 +74,14 @@ function Current() {
         <button onClick=${() => pause(s)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
         ${!d.slots && html`<button onClick=${() => resize(s)}>Resize…</button>`}
         <button onClick=${() => edit(s)}>Edit…</button>
+        ${mayUndeclare(s) && html`<button onClick=${() => undeclare(s)}>Undeclare…</button>`}
       </span>`}
     </header>
     ${history && html`<${Denials} of=${history} policy=${d.policy} />`}
     <${Pairs} class="facts" of=${{
       Limit: limitOf(d),
+      ...rateFacts(d),
+      "Defined by": definedBy(s),
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: (!isRate || leases.length > 0) && words(d.ttl),
@@ -138,7 +151,8 @@ function Answer({of, leases}) {
   if (st.held_long) return html`<b>Held unusually long.</b>${waiting} The oldest holder is alive, but does not release.`
   if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases} all=${leases.length === st.leases} />`
   if (st.throttled) {
-    return html`<b>Throttled.</b>${waiting ? `${waiting} ${whyWaiting(of)}` : ` Nobody waits. Requests were refused in the last minute: the budget ${st.throttled} was short.`}`
+    const cause = st.throttled === "requests" ? "the rate limit was reached" : `the budget ${st.throttled} was short`
+    return html`<b>Throttled.</b>${waiting ? `${waiting} ${whyWaiting(of)}` : ` Nobody waits. Requests were refused in the last minute: ${cause}.`}`
   }
   return html`<b>${whatIsLeft(of)}</b>${waiting ? `${waiting} ${whyWaiting(of)}` : " Nobody waits."}`
 }

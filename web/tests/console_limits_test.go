@@ -249,3 +249,35 @@ func TestTheBarOfARateFillsAsTheRateIsSpent(t *testing.T) {
 	}
 	v.screenshot("spent.png")
 }
+
+// A program names the limit 2 and the rate 5/s for mail. An operator has slowed it down, so its worker waits.
+func TestAnOperatorHandsASemaphoreBackToItsCallers(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const named = "limit=2&rate=5/s,burst=1&holder=worker"
+	s.mustRequest("POST", "semaphores/mail/consume", named)
+	s.mustRequest("PATCH", "semaphores/mail", `{"paused":true,"budgets":{"requests":{"rate":"1/100h"}}}`)
+	s.enqueueWaiters("semaphores/mail/acquire", named+"&wait=10m&ttl=1h", named+"&wait=10m&ttl=1h")
+	s.mustRequest("PUT", "semaphores/idle", "limit=3")
+
+	v := openTab(t, s.url+"/#/semaphores/mail")
+	v.click("Undeclare…")
+	v.click("Undeclare it")
+	v.waitForText("mail is paused; resume it first")
+	v.click("Cancel")
+	s.mustRequest("PATCH", "semaphores/mail", "paused=false")
+	v.waitForText("The first waits for the rate limit.", "Rate\n1/100h", "Burst\n1", "Defined by\nan operator")
+	v.pictures("declared")
+	v.click("Undeclare…")
+	v.pictures("undeclare")
+	v.click("Undeclare it")
+	v.waitForText("Full.", "Rate\n5/s", "Defined by\nits callers")
+
+	v.runActions(chromedp.Navigate(s.url + "/#/semaphores/idle"))
+	v.waitForText("Defined by\nan operator")
+	v.click("Undeclare…")
+	v.click("Undeclare it")
+	v.waitForText("idle keeps its limit and rate until a request names its own", "Defined by\nnobody")
+	v.click("Close")
+	v.pictures("ownerless")
+}
