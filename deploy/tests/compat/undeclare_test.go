@@ -11,11 +11,11 @@ import (
 // treats the names as created by their callers. When this tree leads again, only the untouched name is still ownerless.
 func TestRelease020TreatsAnUndeclaredNameAsItsCallers(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
+	release020 := released.V20.NeedProgram(t)
 	const lock, sms, untouched = semaphores + "lock", semaphores + "sms", semaphores + "untouched"
 	flags := newStore(t, "redis").flags()
 	first := start(t, current, flags...)
-	old := start(t, must(released.V20.Program()), flags...)
+	old := start(t, release020, flags...)
 	for _, name := range []string{lock, untouched} {
 		first.expect(201, "PUT "+name, "limit=1")
 	}
