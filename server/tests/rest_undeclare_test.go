@@ -46,7 +46,7 @@ func TestUndeclareAndTheWarningsAboutCallersRespectScopes(t *testing.T) {
 		return "Authorization: Bearer " + made.Token
 	}
 	blind := newToken(`{"name":"blind","scopes":["operate"]}`)
-	worker := newToken(`{"name":"worker","scopes":["acquire","read"]}`)
+	worker := newToken(`{"name":"worker","scopes":["lease","read"]}`)
 	s.ExpectStatus(200, "PUT", db, "limit=1&ttl=7s", ops)
 	s.ExpectStatus(200, "POST", "/v1/semaphores/r-secret/acquire", "limit=1", ops)
 

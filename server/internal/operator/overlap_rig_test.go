@@ -138,6 +138,7 @@ var handlers = map[string]func(*operator.Handlers, http.ResponseWriter, *http.Re
 	"POST policies/evaluate":    (*operator.Handlers).EvaluatePolicy,
 	"GET policies":              (*operator.Handlers).GetPolicy,
 	"PUT policies":              (*operator.Handlers).PutPolicy,
+	"POST semaphores/undeclare": (*operator.Handlers).UndeclareSemaphore,
 	"DELETE policies":           (*operator.Handlers).DeletePolicy,
 }
 
