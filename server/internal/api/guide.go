@@ -137,7 +137,8 @@ func WithAdvice(r *http.Request, err error) error {
 	if !ok || !e.Unknown && !limitIsRate {
 		return err
 	}
-	meansRate := limitIsRate || slices.Contains([]string{"rate", "rate_limit", "burst", "quota", "per", "window"}, e.Field)
+	rateFields := []string{"rate", "rate_limit", "burst", "quota", "per", "window"}
+	meansRate := limitIsRate || slices.Contains(rateFields, e.Field)
 	var advice string
 	switch r.Pattern {
 	case "/v1/acquire", "/v1/consume", "/v1/hold":

@@ -66,8 +66,8 @@ func AmountsFlag(amounts *map[string]int64) func(string) error {
 			name = strings.TrimSpace(name)
 			n, err := parse.Cost(text)
 			if err != nil || name == "" {
-				return errors.New(
-					"write BUDGET=AMOUNT with an integer of at least 0 without separators, such as tokens=12000 or tokens=12k")
+				return errors.New("write BUDGET=AMOUNT with an integer of at least 0 without separators, " +
+					"such as tokens=12000 or tokens=12k")
 			}
 			if _, twice := (*amounts)[name]; twice {
 				return fmt.Errorf("%s is given twice", name)
