@@ -40,6 +40,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -100,6 +101,10 @@ type Hub struct {
 	// needsWriter hands a channel that has something to write to an idle writer.
 	needsWriter chan *channel
 	idleWriters atomic.Int32
+	// awaitingTurn counts the readers that have paused or yielded after a turn. See turns.go.
+	awaitingTurn atomic.Int32
+	// yield is runtime.Gosched, unless a test counts the calls.
+	yield func()
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -123,6 +128,7 @@ func New(cfg Config) *Hub {
 		replicaID:      cfg.ReplicaID,
 		draining:       cfg.Draining,
 		needsWriter:    make(chan *channel),
+		yield:          runtime.Gosched,
 		open:           map[*channel]struct{}{},
 	}
 }

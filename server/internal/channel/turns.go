@@ -1,7 +1,6 @@
 package channel
 
 import (
-	"runtime"
 	"time"
 
 	"github.com/permitd/permitd/server/internal/api"
@@ -29,16 +28,25 @@ const (
 	pausedCheckEvery = 250 * time.Millisecond
 )
 
-// awaitTurn pauses the reader if the connection has used up its turn and the leader is behind. A connection that is
-// closing is not paused, so that its reader soon gets to the disconnect.
+// awaitTurn is called after each message. At the end of a turn, it lets the readers go first that wait for theirs, and
+// pauses if the leader is behind. A closing connection does neither, so that its reader soon gets to the disconnect.
 func (c *channel) awaitTurn() {
 	turnIsOver := c.requestsInTurn >= requestsPerTurn || c.requestsInTurn > 0 && c.hub.engine.FarBehind()
 	if !turnIsOver {
 		return
 	}
 	c.requestsInTurn = 0
-	// Otherwise the first reader to run after a pause would make all 2,000 requests, and the others only one turn each.
-	runtime.Gosched()
+	othersWait := c.hub.awaitingTurn.Load() > 0
+	if !othersWait && c.hub.engine.Backlog() == nil || c.isClosing() {
+		return
+	}
+	c.hub.awaitingTurn.Add(1)
+	defer c.hub.awaitingTurn.Add(-1)
+	// Without the yield, the first reader to run after a pause would make all 2,000 requests, and the others only one
+	// turn each. A lone reader does not yield, since on a saturated core each yield can take tens of milliseconds.
+	if othersWait {
+		c.hub.yield()
+	}
 	caughtUp := c.hub.engine.Backlog()
 	for caughtUp != nil {
 		if open := c.keepAliveInPause(); !open {
@@ -50,6 +58,13 @@ func (c *channel) awaitTurn() {
 		case <-time.After(pausedCheckEvery):
 		}
 	}
+}
+
+// isClosing reports whether the connection has ended, although its reader may have messages left.
+func (c *channel) isClosing() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.closeReason != nil
 }
 
 // keepAliveInPause keeps both sides from treating a pause as the other's silence. It reports whether the connection is
