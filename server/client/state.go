@@ -61,7 +61,8 @@ import (
 //     up does not keep a permit for a caller who has left.
 //
 // channel.go sends the messages, answers.go handles the server's, connection.go reconnects, and clock.go acts when time
-// passes. deploy/clients/PROTOCOL.md has the rules that the clients in all languages follow.
+// passes. window.go holds requests back in a spike, and patience.go ends a wait before its caller leaves.
+// deploy/clients/PROTOCOL.md has the rules that the clients in all languages follow.
 
 // leaseState is where a Lease is in its life. The table above has the transitions.
 type leaseState int
@@ -144,10 +145,10 @@ func (ch *channel) withdraw(l *Lease) {
 		}
 	}
 	switch {
-	case ch.conn != nil:
-		ch.sendWithdrawal(l)
 	case l.attempts == 0: // No server has seen the request.
 		ch.forget(l)
+	case ch.conn != nil:
+		ch.sendWithdrawal(l)
 	default:
 		ch.needConnection()
 	}

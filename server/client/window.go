@@ -1,0 +1,142 @@
+package client
+
+// This file keeps a program's spike out of its connection. deploy/clients/PROTOCOL.md has the rule for all languages.
+//
+// A request that was sent cannot be taken back, and releases wait behind it. Say callers have a Timeout of 3 s, and
+// call twice as often as the server answers. If all requests were sent, the server would be 3 s behind after 3 s, and
+// from then on serve only callers who have left.
+//
+// So only a window of requests may be unread by the server. Further requests wait here, in order, where giving up
+// costs nothing. Releases, cancels, attaches and further attempts pass them.
+//
+// An answer shows that the server has read a request, but it also waits for the nodes and the policy. So a busy client
+// sends a marker too, which is a ping that the server answers as soon as it has read that far. While requests wait
+// here, a late marker shrinks the window, and a timely one grows it. So it also fits a server that many clients share.
+//
+// The callers of all methods must hold channel.mu.
+
+import "time"
+
+const (
+	// windowCalm is the size of the window outside a spike, and windowMin its smallest size in one.
+	windowCalm = 2048
+	windowMin  = 4
+
+	// markerRef is the ref of a marker.
+	markerRef = "marker"
+	// While the window has room, a marker is sent only from markerFrom unread requests on, and only every markerEvery.
+	markerFrom  = 16
+	markerEvery = 50 * time.Millisecond
+	// markerLate is the delay of a marker from which the window shrinks, if requests wait for room.
+	markerLate = 100 * time.Millisecond
+	// markerOverdue is the delay from which no request has room until the marker is answered. It is above markerLate,
+	// so that a modest client keeps its window at a server that others flood.
+	markerOverdue = 300 * time.Millisecond
+)
+
+// window limits the requests that the server has not read yet. A request is an acquire or a consume.
+type window struct {
+	// size is the number of requests that may be unread. It outlives a connection, since a spike does too.
+	size int
+	// sent is the number of the last request that was sent, and read that of the last one known to be read.
+	sent, read int
+	// marker is the last marker that was sent.
+	marker marker
+	// fastestPing is the shortest round trip on this connection, which stands for the network's delay.
+	fastestPing time.Duration
+	// unsent has the requests that wait for room, oldest first. Their callers may have left.
+	unsent []*Lease
+	// overrun says that a caller has left before its turn, and that unsent has not been empty since.
+	overrun bool
+}
+
+type marker struct {
+	unanswered bool
+	sentAt     time.Duration
+	// follows is the number of the last request before the marker.
+	follows int
+}
+
+func (w *window) unread() int { return w.sent - w.read }
+
+// markerDelay returns how much longer than the fastest ping the last marker has taken by now.
+func (w *window) markerDelay(now time.Duration) time.Duration {
+	return now - w.marker.sentAt - w.fastestPing
+}
+
+func (w *window) hasRoom(now time.Duration) bool {
+	overdue := w.marker.unanswered && w.markerDelay(now) > markerOverdue
+	return w.unread() < w.size && !overdue
+}
+
+// reset empties the window at the end of a connection. All requests are resumed over the next one.
+func (w *window) reset() {
+	*w = window{size: w.size, sent: w.sent, read: w.sent, fastestPing: never}
+}
+
+// sendWhenRoom sends the first attempt of a request, now or once the server has read enough.
+func (ch *channel) sendWhenRoom(l *Lease, now time.Duration) {
+	ch.window.unsent = append(ch.window.unsent, l)
+	ch.fillWindow(now)
+	l.heldBack = l.attempts == 0
+}
+
+// noteRead notes that the server has read all requests up to the one with this number.
+func (ch *channel) noteRead(number int) {
+	w := &ch.window
+	w.read = max(w.read, number)
+	if len(w.unsent) > 0 {
+		ch.fillWindow(ch.now())
+	}
+}
+
+// handleMarker handles the pong of a marker, and adapts the window's size to the time that it took.
+func (ch *channel) handleMarker() {
+	w := &ch.window
+	now := ch.now()
+	switch {
+	case len(w.unsent) == 0:
+		w.size = windowCalm
+	case w.markerDelay(now) > markerLate:
+		w.size = max(windowMin, min(w.size, w.unread())/2)
+	default:
+		w.size += w.size / 2
+	}
+	w.fastestPing = min(w.fastestPing, now-w.marker.sentAt)
+	w.marker.unanswered = false
+	ch.noteRead(w.marker.follows)
+}
+
+// fillWindow sends the requests that have room, and then a marker if one is due.
+//
+// In a lasting spike, the oldest request is always about to time out, and its answer would come too late. So once
+// callers leave before their turn, a request that is short of time is not sent either, and ends at its own timeout.
+func (ch *channel) fillWindow(now time.Duration) {
+	w := &ch.window
+	for len(w.unsent) > 0 && w.hasRoom(now) && !ch.closed {
+		l := w.takeOldest()
+		if !l.withdrawn() && (!w.overrun || !l.shortOfTime(now)) {
+			l.sentAt = now
+			ch.sendRequest(l, now)
+		}
+	}
+	markerDue := w.unread() >= w.size || w.unread() >= markerFrom && now >= w.marker.sentAt+markerEvery
+	if markerDue && !w.marker.unanswered {
+		w.marker = marker{unanswered: true, sentAt: now, follows: w.sent}
+		ch.send(encode(&pingMessage{Type: typePing, Ref: markerRef}))
+	}
+}
+
+// takeOldest removes the first request from unsent, and updates overrun.
+func (w *window) takeOldest() *Lease {
+	l := w.unsent[0]
+	w.unsent[0] = nil
+	if len(w.unsent) == 1 {
+		w.unsent = w.unsent[:0] // Keeping the array saves an allocation for each call of a calm program.
+		w.overrun = false
+	} else {
+		w.unsent = w.unsent[1:]
+		w.overrun = w.overrun || l.withdrawn()
+	}
+	return l
+}
