@@ -25,7 +25,7 @@ var fsync = []string{"--appendonly", "yes", "--appendfsync", "always"}
 // driver is a process that acquires and releases when told to: see driver/main.go.
 type driver struct {
 	pid int
-	in  io.Writer
+	in  io.WriteCloser
 	out *bufio.Reader
 	// server is nil if the driver measures another product.
 	server *process
