@@ -23,7 +23,8 @@ func TestAllClientsEndCallsAndLeasesAlike(t *testing.T) {
 	})
 }
 
-// dialogue is a server that answers only pings by itself. Its peer is the connection of the last expected message.
+// dialogue is a server that answers only pings by itself, and no markers. Its peer is the connection of the last
+// expected message.
 type dialogue struct {
 	*peer
 	t        *testing.T
@@ -43,7 +44,7 @@ func startDialogue(t *testing.T, a *actor) *dialogue {
 	a.connect("anna", scriptedServer(t, func(p *peer) {
 		p.send(message{"type": "welcome", "features": []string{"calls", "budgets"}})
 		for m := range p.requests() {
-			if m["type"] == "ping" {
+			if m["type"] == "ping" && m["ref"] != "marker" {
 				p.send(message{"type": "pong", "ref": m["ref"], "clock_ms": d.clockMS()})
 			} else {
 				d.received <- peerMessage{p, m}

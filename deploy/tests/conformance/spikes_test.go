@@ -1,0 +1,241 @@
+package conformance
+
+// This file has the scenarios for "In a spike" and "Ending the wait before the caller leaves" in PROTOCOL.md. Each
+// plays a server that is slow to read, and counts the messages that it gets.
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestAllClientsMeetASpikeAlike(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	runScenarios(t, []scenario{
+		{"send no marker for calls that are answered", library, sendNoMarker},
+		{"hold calls back while the server does not read", library | timed, holdCallsBack},
+		{"send no call that is short of time", library | timed, skipLateCalls},
+		{"send no held call when they are closed", library | timed, closeInSpike},
+		{"attach and resend before they send held calls", library | timed, reconnectInSpike},
+		{"end the wait before their timeout", 0, shortenWait},
+		{"fail at their timeout after a shortened wait", library | timed, failAtTimeout},
+	})
+}
+
+const (
+	// markerFrom is the number of unread requests after which a client sends its first marker.
+	markerFrom = 16
+	// longTimeout never ends during a test.
+	longTimeout = "1000000ms"
+)
+
+// A waiter in the queue has been read, so it takes no room. A marker would arrive in place of an acquire.
+func sendNoMarker(t *testing.T, a *actor) {
+	server := startDialogue(t, a)
+	for ahead := range 2 * markerFrom {
+		waiter := a.request("anna", "gpu", request{})
+		acquire := server.expect("acquire")
+		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": ahead})
+		waiter.expect("waiting")
+	}
+	server.closeClient(a)
+}
+
+// beginSpike has anna take a lease, and make calls for the semaphore "early" that the server leaves unanswered. It
+// returns when the marker after those calls is overdue.
+func beginSpike(t *testing.T, a *actor) (server *dialogue, holder *ask) {
+	server = startDialogue(t, a)
+	began := time.Now()
+	holder = a.request("anna", "gpu", request{})
+	server.grant()
+	holder.expect("granted")
+	firstPingMax := time.Since(began)
+
+	for range markerFrom {
+		a.request("anna", "early", request{})
+		server.expect("acquire")
+	}
+	server.expect("ping")
+	time.Sleep(firstPingMax + 350*time.Millisecond)
+	return server, holder
+}
+
+// leaveBeforeTurn makes a call that times out in the library.
+func leaveBeforeTurn(a *actor, timeout string) {
+	a.t.Helper()
+	a.request("anna", "left", request{Timeout: timeout}).failsAs("unavailable")
+}
+
+func (d *dialogue) answerMarker() {
+	d.send(message{"type": "pong", "ref": "marker", "clock_ms": d.clockMS()})
+}
+
+// nextAcquires returns the semaphores of the next count acquires, and answers the markers between them.
+func (d *dialogue) nextAcquires(count int) (semaphores []string) {
+	d.t.Helper()
+	for len(semaphores) < count {
+		switch m := testenv.Receive(d.t, "the client sends an acquire", d.received).message; m["type"] {
+		case "ping":
+			d.answerMarker()
+		case "acquire":
+			semaphores = append(semaphores, fmt.Sprint(m["semaphore"]))
+		default:
+			d.t.Fatalf("the client sent %v after the acquires %v, want %d acquires", m, semaphores, count)
+		}
+	}
+	return semaphores
+}
+
+// closeClient closes anna, and confirms her cancels and releases. It returns how many messages of each type she sent.
+func (d *dialogue) closeClient(a *actor) map[string]int {
+	d.t.Helper()
+	closing := a.ask(order{Do: "close", Client: "anna"})
+	confirmations := map[any]string{"cancel": "cancelled", "release": "released"}
+	sent := map[string]int{}
+	for {
+		select {
+		case next := <-d.received:
+			m := next.message
+			sent[fmt.Sprint(m["type"])]++
+			if confirmation, ok := confirmations[m["type"]]; ok {
+				next.from.send(message{"type": confirmation, "ref": m["ref"]})
+			}
+		case <-closing.events:
+			return sent
+		case <-time.After(waitTimeout):
+			d.t.Fatalf("the client sent %v and is still open, want it closed", sent)
+		}
+	}
+}
+
+func waitOf(acquire message) time.Duration {
+	return must(time.ParseDuration(fmt.Sprint(acquire["wait"])))
+}
+
+// The release passes twelve held calls, and the call that timed out sends nothing. The late marker then shrinks the
+// window to half of the unread requests.
+func holdCallsBack(t *testing.T, a *actor) {
+	server, holder := beginSpike(t, a)
+	var want []string
+	for i := range 12 {
+		want = append(want, fmt.Sprintf("held%02d", i))
+		a.request("anna", want[i], request{Timeout: longTimeout})
+	}
+	leaveBeforeTurn(a, "200ms")
+	a.order(order{Do: "release", As: holder.as})
+	server.send(message{"type": "released", "ref": server.expect("release")["ref"]})
+	holder.expect("released")
+
+	server.answerMarker()
+
+	var got []string
+	for range markerFrom / 2 {
+		got = append(got, fmt.Sprint(server.expect("acquire")["semaphore"]))
+	}
+	server.expect("ping")
+	server.answerMarker()
+	got = append(got, server.nextAcquires(len(want)-len(got))...)
+	if !strings.Contains(t.Name(), "JavaScript") && !strings.Contains(t.Name(), "asyncio") {
+		slices.Sort(got) // The other actors call from several threads.
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the held calls (-want +got):\n%s", diff)
+	}
+	server.closeClient(a)
+}
+
+// When the server reads again, one caller has left, and "late" has less than 1 s of its 4 s left.
+func skipLateCalls(t *testing.T, a *actor) {
+	server, holder := beginSpike(t, a)
+	leaveBeforeTurn(a, "100ms")
+	late := a.request("anna", "late", request{Timeout: "4000ms"})
+	leaveBeforeTurn(a, "3500ms")
+	a.request("anna", "patient", request{Timeout: longTimeout})
+
+	server.answerMarker()
+
+	if acquire := server.expect("acquire"); acquire["semaphore"] != "patient" {
+		t.Errorf("got %v, want the acquire of patient", acquire)
+	}
+	late.failsAs("unavailable")
+	a.order(order{Do: "release", As: holder.as})
+	server.closeClient(a)
+}
+
+func closeInSpike(t *testing.T, a *actor) {
+	server, holder := beginSpike(t, a)
+	held := a.request("anna", "held", request{})
+	leaveBeforeTurn(a, "200ms")
+	a.order(order{Do: "release", As: holder.as})
+
+	sent := server.closeClient(a)
+
+	held.expect("failed")
+	if diff := cmp.Diff(map[string]int{"cancel": markerFrom, "release": 1}, sent); diff != "" {
+		t.Errorf("the messages of the close (-want +got):\n%s", diff)
+	}
+}
+
+func reconnectInSpike(t *testing.T, a *actor) {
+	server, holder := beginSpike(t, a)
+	a.request("anna", "held", request{})
+	leaveBeforeTurn(a, "200ms")
+
+	_ = server.ws.Close()
+
+	attach := server.expect("attach")
+	attach["semaphore"] = "gpu"
+	server.send(validGrant(attach))
+	want := append(slices.Repeat([]string{"early"}, markerFrom), "held")
+	if diff := cmp.Diff(want, server.nextAcquires(len(want))); diff != "" {
+		t.Errorf("the acquires after the reconnect (-want +got):\n%s", diff)
+	}
+	a.order(order{Do: "release", As: holder.as})
+	server.closeClient(a)
+}
+
+// A refusal ends a call immediately if no "waiting" came before it, or if the program's own wait is the shorter time.
+func shortenWait(t *testing.T, a *actor) {
+	server := startDialogue(t, a)
+	for wait, most := range map[string]time.Duration{"": 999750 * time.Millisecond, "500000ms": 500 * time.Second} {
+		call := a.request("anna", "gpu", request{Wait: wait, Timeout: longTimeout})
+		acquire := server.expect("acquire")
+		if wait != "" {
+			server.send(message{"type": "waiting", "ref": acquire["ref"]})
+		}
+		server.refuse(acquire, http.StatusLocked, "no_permit")
+
+		call.expect("failed")
+		if got := waitOf(acquire); got > most || got < most-waitTimeout {
+			t.Errorf("with the wait %q: the client sent %v, want at most %v, and little less", wait, got, most)
+		}
+	}
+}
+
+// The cancel is needed, because the server keeps the place of a request with a key after its wait.
+func failAtTimeout(t *testing.T, a *actor) {
+	server := startDialogue(t, a)
+	first := a.request("anna", "gpu", request{}) // This call connects, so that the timeout need not cover that.
+	server.refuseNext("acquire", http.StatusConflict, "new_kind")
+	first.failsAs("new_kind")
+	began := time.Now()
+
+	call := a.request("anna", "gpu", request{Key: "job-1", Timeout: "3000ms"})
+	acquire := server.expect("acquire")
+	server.send(message{"type": "waiting", "ref": acquire["ref"], "detail": "all permits are in use"})
+	server.refuse(acquire, http.StatusLocked, "no_permit")
+
+	e := call.failsAs("no_permit")
+	if took := time.Since(began); took < 2990*time.Millisecond || !strings.Contains(e.Detail, "all permits are in use") {
+		t.Errorf("got %q after %v, want the detail of the message waiting after 3 s", e.Detail, took)
+	}
+	server.send(message{"type": "cancelled", "ref": server.expect("cancel")["ref"]})
+}
