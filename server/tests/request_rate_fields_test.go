@@ -1,0 +1,58 @@
+package tests
+
+import (
+	"fmt"
+	"net/url"
+	"testing"
+
+	"github.com/permitd/permitd/server/internal/apitest"
+	"github.com/permitd/permitd/server/internal/assert"
+)
+
+// These tests are about the field rate beside the rest of the API. rateServer is in request_rate_test.go.
+
+func TestTheLeaseChannelAnnouncesRates(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		c := apitest.OpenChannel(t, s.DialContext, s.URL, apitest.CI)
+
+		assert.Contains(t, fmt.Sprintf("%q", c.Expect("welcome")["features"]), `"rate"`)
+	})
+}
+
+func TestARequestMayChangeOnlyThePeriodOfItsRate(t *testing.T) {
+	onRateServer(t, func(_ *testing.T, s rateServer) {
+		s.consume(200, "rate=10/h")
+		s.operate(409, "POST", db+"/consume", "rate=10/m")
+
+		s.consume(200, "rate=10/m")
+
+		s.expectDB(`"rate":"10/1m"`, balanceOf(8))
+	})
+}
+
+// The deprecated field create has its own kind of error, whose advice would not help with a rate.
+func TestAnotherUsersRateIsALimitMismatchBesideCreateToo(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		s.ExpectStatus(200, "POST", db+"/acquire", `{"create":{"limit":5},"rate":"10/h"}`, apitest.CI)
+
+		otherRate := s.operate(409, "POST", db+"/acquire", `{"create":{"limit":5},"rate":"20/h"}`)
+		otherLimit := s.operate(409, "POST", db+"/acquire", `{"create":{"limit":6},"rate":"10/h"}`)
+
+		assert.Contains(t, otherRate, `"limit_mismatch"`, `"field":"rate"`)
+		assert.Contains(t, otherLimit, `"definition_conflict"`)
+	})
+}
+
+func TestARateIsAcceptedUpToItsBoundsAndNoFurther(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		for _, text := range []string{"1/1ms", "1/366d", "9007199254740992/s", "1/s,burst=9007199254740992"} {
+			s.consume(200, "rate="+url.QueryEscape(text))
+			s.operate(204, "DELETE", db, "")
+		}
+		for _, text := range []string{
+			"9007199254740993/s", "1/s,burst=9007199254740993", "18446744073709551617/s", "1/s,burst=-1", "1/s,2",
+		} {
+			assert.Contains(t, s.consume(400, "rate="+url.QueryEscape(text)), `"field":"rate"`)
+		}
+	})
+}
