@@ -47,6 +47,30 @@ func TestAnEngineIsHungFromThirtySecondsInOneRoundUntilThatRoundEnds(t *testing.
 	})
 }
 
+// The loop is woken once a second, and a round may begin at any time between two wake-ups.
+func TestARoundOfJustUnderThirtySecondsIsNoHang(t *testing.T) {
+	for _, delay := range []time.Duration{250 * time.Millisecond, 750 * time.Millisecond} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			e := open(t, Config{})
+			time.Sleep(delay)
+
+			occupyLoop(e, 30*time.Second-time.Millisecond)
+
+			expectNotHung(t, e, 32*time.Second)
+		})
+	}
+}
+
+func TestAnEngineIsNotHungWhileItGetsNoCommand(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := open(t, Config{})
+
+		e.clients.disconnect(e.clients.link)
+
+		expectNotHung(t, e, time.Minute)
+	})
+}
+
 func TestAnEngineIsNotHungInAnOutageOfTheNodes(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire := quorumtest.NewWire(quorum.NewMemory("memory"))
