@@ -22,6 +22,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 
@@ -103,12 +104,15 @@ func TestTheLivenessProbeAndTheWatchdogFailWhileTheLoopHangs(t *testing.T) {
 		time.Sleep(time.Second)
 
 		output.stuck.Store(true)
+		readLog := sync.OnceFunc(func() { close(output.unstuck) })
+		defer readLog() // After a failure, the shutdown would otherwise wait for the loop.
 		work.Go(func() { s.DoRequest("POST", "/v1/release", "used.tokens=1000&lease="+lease) })
 
 		expectProbes("at first", http.StatusOK, 1)
 		time.Sleep(16 * time.Second)
 		expectProbes("after 31 s", http.StatusServiceUnavailable, 0)
-		close(output.unstuck)
+		assert.Contains(t, s.ExpectStatus(http.StatusServiceUnavailable, "GET", "/healthz", ""), `"no_leader"`)
+		readLog()
 		expectProbes("once the log is read", http.StatusOK, 1)
 	})
 }
