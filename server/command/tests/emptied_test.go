@@ -74,6 +74,22 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
 }
 
+func TestAfterARestoreRefillAllLeadsToATemplateUnderWhichNewNamesStartFull(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	dir := filepath.Join(t.TempDir(), "data")
+	backup := mustRun(t, "backup", "-", "--url", serve(t, "--data", inMemory))
+	expectRun(t, 0, "", backup, "restore", "-", "--data", dir, "--wait", "0s")
+	url := serve(t, "--data", dir)
+
+	expectAt(t, url, "refill --all", 0, "give those a template, and refill that template")
+	expectAt(t, url, "consume login/early --rate 3/day", 75, "too little left")
+
+	mustRunAll(t, url, "template put login/* --rate 3/day", "template refill login/*")
+	mustRunAll(t, url, "consume login/early --rate 3/day --cost requests=3",
+		"consume login/late --rate 3/day --cost requests=3")
+}
+
 func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)

@@ -4,9 +4,14 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // refill fills a budget, and topup adds an amount to it. The exit codes are 64 (usage) and 69 (unavailable).
@@ -23,6 +28,39 @@ func TestRefillTopUpAndPromoteSayWhenTheServerIsTooOld(t *testing.T) {
 	expectRun(t, 64, "upgrade_required: an older release", "", "refill", "api", "--url", old.URL)
 	expectRun(t, 64, "upgrade_required: an older release", "", "topup", "api", "tokens", "5", "--url", old.URL)
 	expectRun(t, 64, "upgrade_required: an older release", "", "promote", "api", "id", "--url", old.URL)
+}
+
+// A proxy changes each of the first three definitions between the list and the refill. An idle name with a rate is
+// forgotten in the same way.
+func TestRefillAllSkipsWhatGoesAwayAndFillsDeclaredSemaphoresFirst(t *testing.T) {
+	t.Parallel()
+	address := serve(t, "--data", inMemory)
+	mustRunAll(t, address, "template put gone/* --rate 3/day", "consume forgotten --rate 3/day",
+		"consume lock --rate 3/day", "consume stays --rate 3/day",
+		"create zone --quota calls=9/month", "consume zone --cost calls=9")
+	meanwhile := map[string][]string{
+		"gone/*":    {"template rm gone/* --yes"},
+		"forgotten": {"delete forgotten --yes"},
+		"lock":      {"delete lock --yes", "acquire lock --limit 1"},
+	}
+	target, err := url.Parse(address)
+	testenv.NoError(t, err)
+	var order testio.Buffer
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if path, isRefill := strings.CutSuffix(r.URL.Path, "/refill"); isRefill {
+			name := strings.SplitN(path, "/", 4)[3]
+			_, _ = io.WriteString(&order, name+" ")
+			mustRunAll(t, address, meanwhile[name]...)
+		}
+		httputil.NewSingleHostReverseProxy(target).ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+
+	r := permitd(t, "", "refill", "--all", "--url", proxy.URL)
+
+	expectEqual(t, "the output", r.out+r.stderr, "refilled stays\nrefilled zone\n")
+	expectEqual(t, "the order of the refills", order.String(), "gone/* zone forgotten lock stays ")
+	mustRunAll(t, address, "consume zone --cost calls=9", "consume stays --cost requests=3")
 }
 
 // Without a key, a retry at the second server could add the amount twice.

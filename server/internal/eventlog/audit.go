@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -27,34 +28,73 @@ func (l *Log) Record(r *http.Request, who *auth.Principal, actions ...api.Event)
 func (l *Log) RecordFirst(r *http.Request, who *auth.Principal, listedMax int, actions []api.Event) {
 	_ = l.Load() // If this fails, the stored events are unknown, and a repeated request may be listed twice.
 	for i, v := range actions {
-		v.By = who.Name
-		v.Issuer = who.Issuer
-		v.Address = l.trustedProxies.AddressOf(r, who)
-		l.metrics.Acted(v.Type)
-		fields := []any{"act", v.Type, "by", v.By, IssuerAttr(who), "address", v.Address}
-		for name, value := range map[string]string{
-			"semaphore":       v.Semaphore,
-			"lease":           v.Lease,
-			"holder":          v.Holder,
-			"node":            v.Node,
-			"policy":          v.Policy,
-			"sha256":          v.SHA256,
-			"reason":          v.Reason,
-			"template":        v.Template,
-			"definition":      v.Definition,
-			"action":          v.Action,
-			"previous_sha256": v.PreviousSHA256,
-		} {
-			if value != "" {
-				fields = append(fields, name, value)
-			}
-		}
-		l.log.Info("operator", fields...)
-		v.Reason = fmt.Sprintf("%.*s", TextMax, v.Reason)
-		v.Definition = fmt.Sprintf("%.*s", TextMax, v.Definition)
-		l.insert(entry{Event: v, audit: true, unlisted: i >= listedMax})
+		l.insert(entry{Event: l.logAction(r, who, v), audit: true, unlisted: i >= listedMax})
 	}
 	l.save()
+}
+
+// Ration says how many events of one type and one user the audit log takes within a time.
+type Ration struct {
+	Events int
+	Within time.Duration
+}
+
+// RecordRationed is like Record, for an action that a program may repeat without end. Beyond the ration, the action
+// goes only to the server's log and to streams, and the user's last listed event of that type says so.
+func (l *Log) RecordRationed(r *http.Request, who *auth.Principal, ration Ration, action api.Event) {
+	_ = l.Load() // If this fails, the stored events do not count against the ration.
+	l.insert(entry{Event: l.logAction(r, who, action), audit: true, ration: ration})
+	l.save()
+}
+
+// rationNote ends the reason of the first event beyond a ration.
+const rationNote = "; more like this may be only in the server's log"
+
+// applyRation adds rationNote to the first event beyond its ration, and makes the following ones unlisted. The caller
+// must hold mu.
+func (l *Log) applyRation(v *entry) {
+	count, noted := 0, false
+	since := time.Now().Add(-v.ration.Within)
+	for i := range l.kept {
+		if old := &l.kept[i]; old.Type == v.Type && old.By == v.By && old.At.After(since) {
+			count++
+			noted = strings.HasSuffix(old.Reason, rationNote)
+		}
+	}
+	v.unlisted = count >= v.ration.Events && noted
+	if count >= v.ration.Events && !noted {
+		v.Reason += rationNote
+	}
+}
+
+// logAction writes an action to the server's log, and returns its event for the audit log.
+func (l *Log) logAction(r *http.Request, who *auth.Principal, v api.Event) api.Event {
+	v.By = who.Name
+	v.Issuer = who.Issuer
+	v.Address = l.trustedProxies.AddressOf(r, who)
+	l.metrics.Acted(v.Type)
+	fields := []any{"act", v.Type, "by", v.By, IssuerAttr(who), "address", v.Address}
+	for name, value := range map[string]string{
+		"semaphore":       v.Semaphore,
+		"lease":           v.Lease,
+		"holder":          v.Holder,
+		"node":            v.Node,
+		"policy":          v.Policy,
+		"sha256":          v.SHA256,
+		"reason":          v.Reason,
+		"template":        v.Template,
+		"definition":      v.Definition,
+		"action":          v.Action,
+		"previous_sha256": v.PreviousSHA256,
+	} {
+		if value != "" {
+			fields = append(fields, name, value)
+		}
+	}
+	l.log.Info("operator", fields...)
+	v.Reason = fmt.Sprintf("%.*s", TextMax, v.Reason)
+	v.Definition = fmt.Sprintf("%.*s", TextMax, v.Definition)
+	return v
 }
 
 // IssuerAttr names the issuer of a signed token in a line of the log. For other tokens it is empty, which slog leaves

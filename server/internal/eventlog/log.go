@@ -39,6 +39,8 @@ type entry struct {
 	audit bool
 	// unlisted says that the event goes only to the server's log and to streams. It is neither stored nor listed.
 	unlisted bool
+	// ration is zero unless the event comes from RecordRationed.
+	ration Ration
 	// number is the number in ID, or 0 if the event was loaded from the store.
 	number int64
 }
@@ -112,6 +114,9 @@ func (l *Log) insert(v entry) {
 	defer l.mu.Unlock()
 	if l.isDuplicate(&v) {
 		return
+	}
+	if v.ration.Events > 0 {
+		l.applyRation(&v)
 	}
 	l.last++
 	v.number = l.last

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	rules "github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/params"
@@ -36,6 +38,25 @@ func (q RefillRequest) String() string {
 	return cmp.Or(q.Budget, "all")
 }
 
+// Refills must not evict the other events from the audit log. But permitd refill --all may fill thousands of names, and
+// a program may refill a visitor's rate after each login.
+var (
+	refillRation        = eventlog.Ration{Events: 200, Within: time.Hour}
+	visitorRefillRation = eventlog.Ration{Events: 20, Within: 24 * time.Hour}
+)
+
+// refillRationOf returns visitorRefillRation for a semaphore that is not declared and has no quota.
+func refillRationOf(s *rules.Semaphore) eventlog.Ration {
+	mayBeVisitor := !s.Declared
+	for _, b := range s.Definition.AllBudgets {
+		mayBeVisitor = mayBeVisitor && b.Window == ""
+	}
+	if mayBeVisitor {
+		return visitorRefillRation
+	}
+	return refillRation
+}
+
 // RefillSemaphore fills budgets.
 //
 //	@Summary		Refill a semaphore's budgets
@@ -60,7 +81,8 @@ func (op *Handlers) RefillSemaphore(w http.ResponseWriter, r *http.Request, who 
 	if err != nil {
 		return err
 	}
-	op.events.Record(r, who, api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()})
+	event := api.Event{Type: "budgets_refilled", Semaphore: name, Reason: q.String()}
+	op.events.RecordRationed(r, who, refillRationOf(&filled), event)
 	return sendSemaphore(w, http.StatusOK, &filled, httpio.WarnOfIgnoredKey(r, "a refill")...)
 }
 
@@ -87,7 +109,8 @@ func (op *Handlers) RefillTemplate(w http.ResponseWriter, r *http.Request, who *
 	if err != nil {
 		return err
 	}
-	op.events.Record(r, who, api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()})
+	event := api.Event{Type: "budgets_refilled", Template: pattern, Reason: q.String()}
+	op.events.RecordRationed(r, who, refillRation, event)
 	answer := templateOf(&filled)
 	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), op.warnOfUnfilled(who, pattern)...)
 	return httpio.SendJSON(w, http.StatusOK, answer)

@@ -98,7 +98,11 @@ func NewRefill() *cobra.Command {
 			// refillAll fills those semaphores too.
 			r.Log = slog.New(slog.DiscardHandler)
 			return r.CallServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
-				return refillAll(ctx, r, cmd.OutOrStdout(), c)
+				err := refillAll(ctx, r, cmd.OutOrStdout(), c)
+				if err == nil {
+					warnOfEmptyNewNames(ctx, cmd, c)
+				}
+				return err
 			})
 		}
 		return refillOne(cmd, args)
@@ -109,31 +113,45 @@ func NewRefill() *cobra.Command {
 // refillAllTimeout allows for one request for each of many thousand semaphores.
 const refillAllTimeout = 10 * time.Minute
 
-// refillAll fills each template and each semaphore that has budgets and that the token is for. It stops at the first
-// error.
+// refillAll fills each template and each semaphore that has budgets and that the token is for. It skips those that go
+// away meanwhile, and stops at any other error.
 func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Client) error {
 	done := map[string][]string{"templates": {}, "semaphores": {}}
 	for t, err := range c.Templates(ctx) {
 		if err == nil && cli.HasBudgets(t.Definition) {
-			_, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{})
+			if _, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{}); isGone(err) {
+				continue
+			}
 			done["templates"] = append(done["templates"], t.Pattern)
 		}
 		if err != nil {
 			return err
 		}
 	}
+	var declared, others []string
 	for s, err := range c.BriefSemaphores(ctx, "") {
 		// The brief list omits budgets that come from a template, so the status is checked for signs of them. Such a
 		// semaphore needs its own refill if the token has no access to its template.
 		refillable := cli.HasBudgets(s.Definition) || s.Status.Emptied || len(s.Status.Detail().Balances) > 0
-		if err == nil && refillable && !slices.Contains(done["templates"], s.Status.Template) {
-			_, err = c.Refill(ctx, s.Name, client.Refill{})
-			done["semaphores"] = append(done["semaphores"], s.Name)
+		switch {
+		case err != nil:
+			return err
+		case !refillable || slices.Contains(done["templates"], s.Status.Template):
+		case s.Declared:
+			declared = append(declared, s.Name)
+		default:
+			others = append(others, s.Name)
 		}
-		if err != nil {
+	}
+	// The declared quotas must not wait for the names of 50,000 visitors.
+	for _, name := range slices.Concat(declared, others) {
+		if _, err := c.Refill(ctx, name, client.Refill{}); err == nil {
+			done["semaphores"] = append(done["semaphores"], name)
+		} else if !isGone(err) {
 			return err
 		}
 	}
+	slices.Sort(done["semaphores"])
 	if r.JSON {
 		return cli.PrintJSON(out, done)
 	}
@@ -144,6 +162,25 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 		fmt.Fprintln(out, "refilled", parse.Printable(name))
 	}
 	return nil
+}
+
+// isGone reports whether a refill has failed because its semaphore, its template or their budgets no longer exist.
+func isGone(err error) bool {
+	p, ok := errors.AsType[*client.Problem](err)
+	return ok && (p.Kind == semaphore.ErrUnknownSemaphore.Kind || p.Kind == semaphore.ErrUnknownTemplate.Kind ||
+		p.Field == "budget")
+}
+
+// warnOfEmptyNewNames warns if data was lost within the last hour. No refill reaches a name that does not exist yet,
+// unless it has a template.
+func warnOfEmptyNewNames(ctx context.Context, cmd *cobra.Command, c *client.Client) {
+	events, _ := c.Events(ctx, "") // A refill must not fail for its warning.
+	isRecentLoss := func(e client.Event) bool { return e.Type == "budgets_emptied" && time.Since(e.At) < time.Hour }
+	if slices.ContainsFunc(events, isRecentLoss) {
+		cli.Warn(cmd, "for an hour after the loss of data, a new name still starts empty unless it has a template; "+
+			"if callers name rates for new names, give those a template, and refill that template: "+
+			"see /docs/data-loss#a-rate-for-each-user")
+	}
 }
 
 // lacksShare reports whether the tenant name is missing from st. It returns false if the list may have been cut off.
