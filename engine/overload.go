@@ -44,6 +44,15 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	return map[string]semaphore.QuotaStatus{"memory": e.clients.memoryQuota.Status()}
 }
 
+// RateRoomUsed returns the users who are running out of room for names with a rate; see semaphore.State.RateRoomUsed.
+// A replica that does not lead returns none.
+func (e *Engine) RateRoomUsed(ctx context.Context) map[string]float64 {
+	byUser, _ := runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) (map[string]float64, error) {
+		return l.state.RateRoomUsed(now), nil
+	})
+	return byUser
+}
+
 // FreezeMemory is for a process that is short of memory although its estimated use is below Config.MaxBytes. The given
 // user may no longer raise the estimate, and others may raise it only a little (see semaphore.Quota.Freeze). This
 // lasts, also through elections, until FreezeMemory is called with "".

@@ -47,14 +47,22 @@ type TemplateMeter interface {
 	OfTemplate(pattern string) Meter
 }
 
+// TransientMeter is a Meter that tells apart the names that come and go; see semaphore.State.IsTransient.
+type TransientMeter interface {
+	Meter
+	// WithTransience returns the Meter for the events of one leader's semaphores. That Meter may call isTransient only
+	// while it is given such an event.
+	WithTransience(isTransient func(semaphore string) bool) Meter
+}
+
 // meterOf returns the Meter for a semaphore.
 func (l *leader) meterOf(name string) Meter {
-	if m, ok := l.cfg.Meter.(TemplateMeter); ok {
+	if m, ok := l.meter.(TemplateMeter); ok {
 		if pattern := l.state.TemplateOf(name); pattern != "" {
 			return m.OfTemplate(pattern)
 		}
 	}
-	return l.cfg.Meter
+	return l.meter
 }
 
 // SetPausedWith pauses or resumes a semaphore that a template defines, without declaring it. reason is stored with a

@@ -92,8 +92,13 @@ func (s *Server) CloseIdleConnections() {
 		"user", user, "channels", closed, "one_from", address)
 }
 
-// warnOfOverload logs a warning if the nodes are full, and one for each quota that is nine tenths used. It repeats each
-// warning at most once a minute. warned has the time of the last warning for each resource, and is updated.
+// rateRoomWarned is the used fraction of a user's room for names with a rate from which the log warns. The alert
+// PermitdManyRateNames has the same threshold.
+const rateRoomWarned = 0.8
+
+// warnOfOverload logs a warning if the nodes are full, one for each quota that is nine tenths used, and one for each
+// user who is running out of names with a rate. It repeats each warning at most once a minute. warned has the time of
+// the last warning for each resource, and is updated.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	quotas := s.quotas()
 	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
@@ -106,6 +111,16 @@ func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 			warned[resource] = now
 			s.log.Warn("a limit is nearly reached; beyond it the heaviest user is refused first",
 				"resource", resource, "used", q.Used, "limit", q.Limit, "user", q.Heaviest, "user_has", q.HeaviestUsed)
+		}
+	}
+	if now.Sub(warned["rates"]) < time.Minute {
+		return
+	}
+	for user, used := range s.engine.RateRoomUsed(s.ctx) {
+		if used >= rateRoomWarned {
+			warned["rates"] = now
+			s.log.Warn("a user is running out of room for names with a rate; at 100% its new names are refused: "+
+				"see /docs/alerts#too-many-names-with-a-rate", "user", user, "used_percent", int(100*used))
 		}
 	}
 }

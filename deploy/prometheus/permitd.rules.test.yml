@@ -162,6 +162,26 @@ tests:
           - {labels: '{alertname="PermitdNodesFull"}', value: 1}
           - {labels: '{alertname="PermitdOverloaded"}', value: 1}
 
+  - name: a user's names with a rate page from 80% of their room on, until a template takes them over
+    interval: 1m
+    input_series:
+      - {series: 'permitd_build_info{instance="a"}', values: 1x9}
+      - {series: 'permitd_quota_rate_room_used_ratio{instance="a",user="shop"}', values: 0.5 0.79 0.8 1 stale}
+      - {series: 'permitd_quota_rate_room_used_ratio{instance="a",user="blog"}', values: 0.6x9}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m}
+      - {expr: *firing, eval_time: 5m}
+    alert_rule_test:
+      - alertname: PermitdManyRateNames
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: page, user: shop}
+            exp_annotations:
+              summary: shop has used 80% of its room for names with a rate
+              description: >-
+                At 100%, each request of this user that names a rate for a new name is refused, such as that of a new visitor.
+                The names need a template. See /docs/alerts#too-many-names-with-a-rate.
+
   - name: two stalled semaphores under one label page, and one that is only held long does not
     interval: 10s
     input_series:

@@ -326,6 +326,23 @@ func TestAUserWithHalfOfTheMemoryCreatesNoFurtherNameWithARate(t *testing.T) {
 	w.expectKind("another user's name", w.consumeAt("further", "bob", 5), nil)
 }
 
+func TestTheRoomForRatesIsReportedOnlyForUsersWhoAskForIt(t *testing.T) {
+	w := newWorkload(t)
+	w.state.LimitMemory(100_000)
+	for i := 0; w.consumeAt(fmt.Sprint("n", i), "anna", 5).Failed == nil; i++ {
+	}
+	for i := 0; w.state.memory.UsedBy("bob") < 40_000; i++ {
+		w.expectKind("a lock", w.consumeAt(fmt.Sprint("lock", i), "bob", 0, withLimit), nil)
+	}
+
+	if got := w.state.RateRoomUsed(w.state.now); len(got) != 1 || got["anna"] < 1 {
+		t.Errorf("got %v, want only anna, with at least 1", got)
+	}
+	if got := w.state.RateRoomUsed(w.state.now + time.Hour); len(got) != 0 {
+		t.Errorf("an hour after the last new name: got %v, want nobody", got)
+	}
+}
+
 func TestARateWithALongQueueIsReplacedOnceASecond(t *testing.T) {
 	w := newWorkload(t)
 	expectAmount := func(named, want int64) {

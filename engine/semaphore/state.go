@@ -78,6 +78,9 @@ type State struct {
 	created Quota
 	// idle counts the semaphores of templates that can be dropped from memory at any time. See countCreated.
 	idle Quota
+	// namedRateAt has the users who are running out of room for names with a rate, and when each last asked for such a
+	// name. See RateRoomUsed.
+	namedRateAt map[string]time.Duration
 	// refusal is the error with which new requests are refused, or nil. See RefuseNew.
 	refusal *Error
 	// refusalSize is how much memory was used when refusal was set.
@@ -155,6 +158,7 @@ func New(maxCreated int) *State {
 	}
 	s.deletedRevs = map[string]int64{}
 	s.replacedRates = map[namedRate]time.Duration{}
+	s.namedRateAt = map[string]time.Duration{}
 	s.tombstoneMemory = overload.PartOf(&s.memory)
 	s.balances = overload.PartOf(&s.memory)
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)

@@ -90,6 +90,10 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 func (m meter) Spent(s rules.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// Among so many visitors, an unlabelled name with a budget is nearly always one of them. Track labels the others.
+	if m.transients.allowance < 1 {
+		m.isTransient = func(string) bool { return true }
+	}
 	t := m.tallyOf(s.Semaphore) // The tally has the counters for the metrics.
 	a := m.active[s.Semaphore]  // The activity becomes the next point of the charts.
 	// A semaphore with neither a template nor a tally of its own is counted under _other. Such semaphores could have

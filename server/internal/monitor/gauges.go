@@ -202,7 +202,8 @@ func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...str
 	sums := map[string]*gaugeSums{}
 	err := m.EachSemaphore(func(v *engine.Semaphore) {
 		label := cmp.Or(v.Template, otherSemaphores)
-		if v.Template == "" && (labels[v.Name] || len(labels) < m.cfg.Semaphores) {
+		getsFreeLabel := len(labels) < m.cfg.Semaphores && !hasCallersRate(v)
+		if v.Template == "" && (labels[v.Name] || getsFreeLabel) {
 			label = v.Name
 			labels[v.Name] = true
 		}
@@ -267,10 +268,16 @@ var (
 	quotaHeaviest = desc("quota_heaviest_user",
 		"The largest amount of a resource that one user has. It appears once half of the limit is used.",
 		"resource", "user")
+	quotaRateRoom = desc("quota_rate_room_used_ratio",
+		"How much of its room for names with a rate a user has taken. At 1, the user's new names are refused. It appears from 0.5 on.",
+		"user")
 )
 
 // collectQuotas reports the use and the limits of the server's own resources, such as memory and connections.
 func (m *Monitor) collectQuotas(gauge func(*prometheus.Desc, float64, ...string)) {
+	for user, used := range m.sources.Engine.RateRoomUsed(m.ctx) {
+		gauge(quotaRateRoom, used, user)
+	}
 	for resource, q := range m.sources.Quotas() {
 		gauge(quotaUsed, float64(q.Used), resource)
 		if q.Limit == 0 {

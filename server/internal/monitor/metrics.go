@@ -85,6 +85,8 @@ type Monitor struct {
 	tallies tallies
 	// groups counts for the templates and for _other.
 	groups tallies
+	// transients limits the new labels of names that come and go.
+	transients transients
 	// active has what each semaphore did since activeSince, which is the time of the last sample or election.
 	active      map[string]activity
 	activeSince time.Time
@@ -139,6 +141,7 @@ func New(cfg Config) *Monitor {
 		active:  map[string]activity{},
 		expired: map[string]int{},
 	}
+	m.transients = transients{allowance: transientLabelsPerHour, labelledAt: map[string]time.Time{}}
 	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
 	m.releases = counters("releases_total",
 		"Leases that ended, by reason: released, expired, broken, deleted, or uncollected if no poller came for the lease.",
@@ -231,10 +234,19 @@ type meter struct {
 	*Monitor
 	// template is the template of the semaphores that this meter counts, or "" if they have none.
 	template string
+	// isTransient is set in the meter that a leader uses for semaphores without a template.
+	isTransient func(semaphore string) bool
+}
+
+// WithTransience implements engine.TransientMeter.
+func (m meter) WithTransience(isTransient func(semaphore string) bool) engine.Meter {
+	return meter{Monitor: m.Monitor, isTransient: isTransient}
 }
 
 // OfTemplate implements engine.TemplateMeter.
-func (m meter) OfTemplate(pattern string) engine.Meter { return meter{m.Monitor, pattern} }
+func (m meter) OfTemplate(pattern string) engine.Meter {
+	return meter{Monitor: m.Monitor, template: pattern}
+}
 
 // Elected counts an election that this replica has won.
 func (m meter) Elected(why string) {
@@ -317,10 +329,13 @@ func (m meter) Ended(semaphore, reason string, held time.Duration) {
 
 // tallyOf returns the tally that counts a semaphore: its template's, its own or _other. The caller must hold mu.
 func (m meter) tallyOf(semaphore string) tally {
-	switch {
-	case m.template != "":
+	if m.template != "" {
 		return m.groups.tallyOf(m.template)
-	case m.tallies[semaphore] == nil && len(m.tallies) >= m.cfg.Semaphores:
+	}
+	if t := m.tallies[semaphore]; t != nil {
+		return t
+	}
+	if len(m.tallies) >= m.cfg.Semaphores || !m.mayLabel(semaphore) {
 		return m.groups[otherSemaphores]
 	}
 	return m.tallies.tallyOf(semaphore)

@@ -56,6 +56,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	next := map[string]float64{}
 	charted := Ranking[Sample]{Size: m.cfg.Semaphores}
 	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
+	newcomers := Ranking[struct{}]{Size: transientLabelsPerHour}
 	templates, err := m.sources.Engine.Templates(m.ctx)
 	if err != nil {
 		return loads
@@ -68,13 +69,16 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 			next[v.Name] = load
 		}
 		charted.Offer(v.Name, trackingScore(v, load, charts[v.Name] != nil), sampleOf(v, now))
-		if v.Template == "" {
+		if hasCallersRate(v) && !labels[v.Name] {
+			newcomers.Offer(v.Name, trackingScore(v, load, false), struct{}{})
+		} else if v.Template == "" {
 			labelled.Offer(v.Name, trackingScore(v, load, labels[v.Name]), struct{}{})
 		}
 	})
 	if err != nil { // Another replica leads.
 		return loads
 	}
+	m.admitNewcomers(newcomers.Best(), &labelled, span)
 	m.extendCharts(charts, charted.Best(), active, span)
 	m.relabel(labelled.Best(), templates)
 	return next
@@ -134,6 +138,7 @@ func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []rules.Template)
 	for _, t := range templates {
 		groups[t.Pattern] = m.groups.tallyOf(t.Pattern)
 	}
+	m.transients.remember(own)
 	m.tallies = own
 	m.groups = groups
 }
