@@ -25,6 +25,8 @@ DIAL_TIMEOUT = 5.0
 FAILURE_STALE_AFTER = 1.0
 # If a lease cannot wait for a slow dial, the other servers are dialled in parallel after HEDGE_AFTER.
 HEDGE_AFTER = 0.5
+# MARKER_REF is the ref of a marker, which is the ping of _window.py.
+MARKER_REF = "marker"
 
 
 class Listener(Protocol):
@@ -38,6 +40,9 @@ class Listener(Protocol):
 
     def pong(self, message: dict[str, Any], ping_sent_at: float, /) -> None:
         """Handles the answer to a ping."""
+
+    def marker_pong(self) -> None:
+        """Handles the answer to a marker."""
 
     def broke(self, error: Exception, was_open: bool, final: bool) -> None:
         """Handles the end of an attempt. final says that no retry can help."""
@@ -151,6 +156,9 @@ class Connection:
         if not self._liveness.awaits_pong():
             self._liveness.note_ping()
             self.send({"type": "ping", "ref": "ping"})
+
+    def send_marker(self) -> None:
+        self.send({"type": "ping", "ref": MARKER_REF})
 
     def tick(self, newest_call_age: float, at_front: bool, cancelling: bool) -> None:
         """Does what is due by the clock. The channel must call it at every TICK, and describe its unanswered calls.
@@ -271,7 +279,9 @@ class Connection:
             self._turn = self._hedges.pop(socket)
         if socket is not self.socket:
             return
-        self._liveness.note_message()
+        # A server without a leader answers markers too. Their pongs must not put off the ping that would show that.
+        if message.get("ref") != MARKER_REF:
+            self._liveness.note_message()
         try:
             self._dispatch(message)
         except Exception as error:
@@ -286,6 +296,8 @@ class Connection:
                 self._stop_hedging()
                 self.ping()
                 self._listener.opened()
+            case "pong" if message.get("ref") == MARKER_REF:
+                self._listener.marker_pong()
             case "pong":
                 ping_sent_at = self._liveness.note_pong()
                 self._listener.pong(message, ping_sent_at)

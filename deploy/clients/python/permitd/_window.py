@@ -1,0 +1,115 @@
+"""Keeps a program's spike out of its connection. deploy/clients/PROTOCOL.md has the rule. All times are in seconds.
+
+A request that was sent cannot be taken back, and releases wait behind it. Say callers have a timeout of 3 s, and call
+twice as often as the server answers. If all requests were sent, the server would soon serve only callers who have left.
+So only a window of requests may be unread by the server. The others wait here, where giving up costs nothing.
+
+An answer shows that the server has read a request, but it also waits for the nodes and the policy. So a busy client
+sends a marker too, which is a ping that the server answers as soon as it has read that far.
+"""
+
+import math
+from collections import deque
+from collections.abc import Callable
+
+from ._clock import now
+from ._request import Asked
+
+# SIZE_CALM is the size of the window outside a spike, and SIZE_MIN its smallest size in one.
+SIZE_CALM = 2048
+SIZE_MIN = 4
+# While the window has room, a marker is sent only from MARKER_FROM unread requests on, and only every MARKER_EVERY.
+MARKER_FROM = 16
+MARKER_EVERY = 0.05
+# MARKER_LATE is the delay of a marker from which the window shrinks, if requests wait for room.
+MARKER_LATE = 0.1
+# MARKER_OVERDUE is the delay from which no request has room until the marker is answered.
+MARKER_OVERDUE = 0.3
+
+
+class Window:
+    """Limits the acquires and consumes that the server has not read yet."""
+
+    def __init__(self, send_request: Callable[[Asked], None], send_marker: Callable[[], None]) -> None:
+        """send_request must call note_sent if it sends the request."""
+        self._send_request = send_request
+        self._send_marker = send_marker
+        # _size outlives a connection, since a spike does too.
+        self._size = SIZE_CALM
+        # _sent is the number of the last request that was sent, and _read that of the last one known to be read.
+        self._sent = 0
+        self.reset()
+
+    def reset(self) -> None:
+        """Empties the window at the end of a connection. The channel resumes all requests over the next one."""
+        self._read = self._sent
+        # _unsent has the requests that wait for room, oldest first. Their callers may have left.
+        self._unsent: deque[Asked] = deque()
+        # _overrun says that a caller has left before its turn, and that _unsent has not been empty since.
+        self._overrun = False
+        # _marker_follows is the number of the last request before the unanswered marker, or None without such a marker.
+        self._marker_follows: int | None = None
+        self._marker_sent_at = -math.inf
+        # _fastest_ping stands for the network's delay.
+        self._fastest_ping = math.inf
+
+    def send_when_room(self, a: Asked) -> None:
+        """Sends the first attempt of a request, now or once the server has read enough."""
+        self._unsent.append(a)
+        self._fill()
+        a.held_back = not a.attempts
+
+    def note_sent(self, a: Asked) -> None:
+        self._sent += 1
+        a.number = self._sent
+
+    def note_read(self, number: int) -> None:
+        """Notes that the server has read all requests up to the one with this number."""
+        self._read = max(self._read, number)
+        if self._unsent:
+            self._fill()
+
+    def note_round_trip(self, ping_sent_at: float) -> None:
+        self._fastest_ping = min(self._fastest_ping, now() - ping_sent_at)
+
+    def note_marker_pong(self) -> None:
+        """Adapts the window's size to the time that the marker took."""
+        if not self._unsent:
+            self._size = SIZE_CALM
+        elif self._marker_delay() > MARKER_LATE:
+            self._size = max(SIZE_MIN, min(self._size, self._unread()) // 2)
+        else:
+            self._size += self._size // 2
+        self.note_round_trip(self._marker_sent_at)
+        follows = self._marker_follows or 0
+        self._marker_follows = None
+        self.note_read(follows)
+
+    def _unread(self) -> int:
+        return self._sent - self._read
+
+    def _marker_delay(self) -> float:
+        return now() - self._marker_sent_at - self._fastest_ping
+
+    def _has_room(self) -> bool:
+        overdue = self._marker_follows is not None and self._marker_delay() > MARKER_OVERDUE
+        return self._unread() < self._size and not overdue
+
+    def _is_marker_due(self) -> bool:
+        unread = self._unread()
+        return unread >= self._size or unread >= MARKER_FROM and now() >= self._marker_sent_at + MARKER_EVERY
+
+    def _fill(self) -> None:
+        """Sends the requests that have room, and then a marker if one is due.
+
+        In a lasting spike, the oldest request is always about to time out. So once callers leave before their turn, a
+        request that is short of time is not sent either, and ends at its own timeout."""
+        while self._unsent and self._has_room():
+            a = self._unsent.popleft()
+            self._overrun = bool(self._unsent) and (self._overrun or a.releasing)
+            if not a.releasing and not (self._overrun and a.is_short_of_time()):
+                self._send_request(a)
+        if self._marker_follows is None and self._is_marker_due():
+            self._marker_follows = self._sent
+            self._marker_sent_at = now()
+            self._send_marker()
