@@ -209,11 +209,11 @@ func shortenWait(t *testing.T, a *actor) {
 		call := a.request("anna", "gpu", request{Wait: wait, Timeout: longTimeout})
 		acquire := server.expect("acquire")
 		if wait != "" {
-			server.send(message{"type": "waiting", "ref": acquire["ref"]})
+			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 0})
 		}
 		server.refuse(acquire, http.StatusLocked, "no_permit")
 
-		call.expect("failed")
+		call.failsAs("no_permit")
 		if got := waitOf(acquire); got > most || got < most-waitTimeout {
 			t.Errorf("with the wait %q: the client sent %v, want at most %v, and little less", wait, got, most)
 		}
@@ -230,7 +230,7 @@ func failAtTimeout(t *testing.T, a *actor) {
 
 	call := a.request("anna", "gpu", request{Key: "job-1", Timeout: "3000ms"})
 	acquire := server.expect("acquire")
-	server.send(message{"type": "waiting", "ref": acquire["ref"], "detail": "all permits are in use"})
+	server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 0, "detail": "all permits are in use"})
 	server.refuse(acquire, http.StatusLocked, "no_permit")
 
 	e := call.failsAs("no_permit")
