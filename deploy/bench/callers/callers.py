@@ -17,7 +17,8 @@ async def main(url: str, count: int, limit: int, work: int, wait: int, timeout: 
 
     async def call(client: permitd.AsyncClient) -> None:
         nonlocal grants
-        with contextlib.suppress(permitd.Problem, permitd.LostError):
+        # The RuntimeError is that of a closed client.
+        with contextlib.suppress(permitd.Problem, permitd.LostError, ConnectionError, TimeoutError, RuntimeError):
             async with client.acquire("work", limit=limit, wait=wait / 1000, timeout=timeout / 1000 or None):
                 grants += 1
                 await asyncio.sleep(work / 1000)
