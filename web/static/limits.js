@@ -59,15 +59,11 @@ export function limitOf(definition) {
   return `${first[0]} ${refills(first[1])}${others.length ? ", …" : ""}${definition.budgets ? "" : " per tenant"}`
 }
 
-/**
- * rateFacts gives the burst of a semaphore's rate, and the rate itself unless limitOf shows it.
- * @param {Semaphore["definition"]} definition
- * @returns {object}
- */
-export function rateFacts(definition) {
-  const budget = definition.budgets?.requests
-  return budget?.rate ? {Rate: !isRateLimit(definition) && refills(budget), Burst: count(capacityOf(budget))} : {}
-}
+/** @type {(definition: Semaphore["definition"]) => string} the rate of requests, unless there is none or limitOf shows it */
+export const rateBesideLimit = d => d.budgets?.requests?.rate && !isRateLimit(d) ? refills(d.budgets.requests) : ""
+
+/** @type {(definition: Semaphore["definition"]) => object} */
+export const rateFacts = d => ({Rate: rateBesideLimit(d), Burst: d.budgets?.requests?.rate && count(capacityOf(d.budgets.requests))})
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
 const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({

@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {limitOf, lowestBudget, Observed, RateStrip, refillOf} from "./limits.js"
+import {limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
@@ -34,11 +34,14 @@ function Use({of}) {
   return html`<b>${compact(Math.max(0, budget.burst - budget.balance))}</b> of ${compact(budget.burst)} used`
 }
 
+/** @type {(props: {of: any}) => unknown} the rate of a definition that also has a limit, whose permits take the place of a RateStrip */
+const RateBadge = ({of}) => rateBesideLimit(of) && html` <span class="shadow" title="Its rate">${rateBesideLimit(of)}</span>`
+
 // The server sorts: sort is its name for the order.
 const columns = [
   {
     title: "Name", class: "name at-1", sort: "name",
-    cell: s => html`<a class="row" href=${toSemaphore(s.name)}><${Name} of=${s.name} /></a><${Marks} of=${s} />`,
+    cell: s => html`<a class="row" href=${toSemaphore(s.name)}><${Name} of=${s.name} /></a><${RateBadge} of=${s.definition} /><${Marks} of=${s} />`,
   },
   {
     title: "In use", class: "use at-2", width: 164, down: true, sort: "use",
@@ -80,7 +83,7 @@ const templateColumns = [
     title: "Semaphores", class: "right at-2", width: 132,
     cell: t => html`${count(t.semaphores)}<span class="phone"> semaphore${t.semaphores !== 1 && "s"}</span>`,
   },
-  {title: "Limit of each", class: "right", width: 240, cell: t => limitOf(t.definition)},
+  {title: "Limit of each", class: "right", width: 240, cell: t => html`${limitOf(t.definition)}<${RateBadge} of=${t.definition} />`},
   {title: "In use", class: "right at-4", width: 132, cell: t => t.in_use ? html`<b>${count(t.in_use)}<span class="phone"> in use</span></b>` : faint(0)},
   {title: "Waiting", class: "right at-5", width: 132, cell: t => t.waiting ? html`<b>${count(t.waiting)}<span class="phone"> waiting</span></b>` : faint(0)},
 ]

@@ -40,7 +40,7 @@ export const pauseFacts = pause => ({
 function definedBy({declared, changed_at: changedAt, status}) {
   if (status.template) return undefined
   if (declared) return "an operator"
-  return changedAt ? "nobody, until a request names a limit or a rate" : "its callers"
+  return changedAt ? "nobody, until a request adopts it" : "its callers"
 }
 
 export const Semaphore = () => html`<${route.value.query.view === "history" ? LeaseHistory : Current} />`
@@ -292,7 +292,8 @@ function Line({waiters, of: {name, definition, status: {available, blocked}}}) {
   if (!first) return html`<section><div class="head"><h2>Queue</h2><p>nobody waits</p></div></section>`
   const free = paused ? "grants are paused" : isRateLimit(definition) ? "grants are held back"
     : available ? `${count(available)} ${available === 1 ? "is" : "are"} free` : "none is free"
-  const needs = blocked?.cause === "budget" ? `${count(first.cost?.[budgets?.[blocked.budget]?.counts ?? blocked.budget] ?? 1)} of the budget ${blocked.budget}`
+  const cost = () => count(first.cost?.[budgets?.[blocked.budget]?.counts ?? blocked.budget] ?? 1)
+  const needs = blocked?.cause === "budget" ? `${cost()} ${blocked.budget === "requests" ? "from the rate limit" : `of the budget ${blocked.budget}`}`
     : first.blocked_at === name ? `${count(first.permits[name])}, ${free}` : `${first.blocked_at ?? "another semaphore"} too`
   const head = html`<h2>Queue</h2><p>${by ? "by arrival, which is not the order of service" : html`<${Name} of=${first.holder} /> needs ${needs}`}</p>`
   const turn = `The ${by} with the fewest permits is next${budgets ? "; while a budget is short, they take turns by cost" : ""}.`

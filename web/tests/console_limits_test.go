@@ -260,7 +260,10 @@ func TestAnOperatorHandsASemaphoreBackToItsCallers(t *testing.T) {
 	s.enqueueWaiters("semaphores/mail/acquire", named+"&wait=10m&ttl=1h", named+"&wait=10m&ttl=1h")
 	s.mustRequest("PUT", "semaphores/idle", "limit=3")
 
-	v := openTab(t, s.url+"/#/semaphores/mail")
+	v := openTab(t, s.url)
+	v.waitForText("1/100h")
+	v.pictures("rate-beside-limit")
+	v.click("mail")
 	v.click("Undeclare…")
 	v.click("Undeclare it")
 	v.waitForText("mail is paused; resume it first")

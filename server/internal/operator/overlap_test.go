@@ -150,7 +150,7 @@ var scenes = map[string]scene{
 		setUp: []string{`PUT /semaphores/db {"limit":5}`, "HOLD db"},
 		slow: []string{
 			"POST /semaphores/db/undeclare",
-			`POST /semaphores/db/undeclare | If-Match: "1", "9"`,
+			`POST /semaphores/db/undeclare | If-Match: "1"`,
 			`PATCH /semaphores/db {"limit":"+1"}`,
 		},
 		overtakers: []string{
