@@ -145,6 +145,7 @@ func TestAConnectionGetsItsNextTurnAlthoughOthersKeepTheLeaderBehind(t *testing.
 		h.addCommands(commandsBehind)
 		endThirdRound := h.blockNextRound()
 		defer endThirdRound()
+		time.Sleep(time.Second) // The paused reader wakes up several times meanwhile.
 
 		endSecondRound()
 		synctest.Wait()
