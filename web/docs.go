@@ -39,7 +39,7 @@ var contents = []struct {
 		"scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
 		"adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
 	}},
-	{"Production", []string{"docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console"}},
+	{"Production", []string{"docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console", "spikes"}},
 	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},
 	{"When it fails", []string{"troubleshooting", "alerts", "stepping-in", "history", "redis-failures", "data-loss"}},
 	{"Reference", []string{"faq", "commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
