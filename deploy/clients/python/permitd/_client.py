@@ -368,7 +368,7 @@ class Client(_BaseClient):
             _wait(channel.acquire(asked))
             return result(channel)
         except BaseException as error:
-            if error is not asked.error:  # such as ^C, even when the permit has just arrived
+            if not (asked.failed and isinstance(error, Exception)):  # such as ^C, even when the permit has just arrived
                 with contextlib.suppress(LostError, TimeoutError):
                     _wait(channel.release_unused(asked))
             raise
