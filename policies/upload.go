@@ -159,8 +159,8 @@ func skipsConstructors(module []byte) bool {
 }
 
 // compile checks a module and makes a program of it. If the compiler fails through no fault of the module, as with a
-// full disk, the program is interpreted. ErrBusy and ErrCompilerStart are returned instead: the first passes, and the
-// second is a bug that the program's author must see.
+// full disk, the program is interpreted. Two such errors are returned instead. ErrBusy is temporary, and
+// ErrCompilerStart is a bug in the embedding program, which its author must see.
 func (h *Host) compile(ctx context.Context, engineKind Engine, sum string, module []byte) (*program, error) {
 	m, interruptible, err := inspect(module)
 	if err != nil {

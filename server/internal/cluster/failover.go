@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -136,6 +137,8 @@ func (m *Member) ExplainInterruption(r *http.Request, err error) error {
 	case reignEnded && isPlainRead(r):
 		return repeatableError{p}
 	case !resend.IsChange(r.Method, r.URL.RequestURI()):
+		return err
+	case errors.Is(err, policies.ErrCompilerStart): // A module is compiled before anything is stored.
 		return err
 	case reignEnded || p.Kind == api.KindDraining:
 		return outcomeUnknown(p.Kind, "the leader lost its quorum or stopped")
