@@ -60,18 +60,15 @@ func (l *link) describe() (state, reason string) {
 	case l.r.reign != nil && l.ballot.term == 0:
 		return NodeOut, describeError(l.err)
 	}
-	return NodeUp, strings.Trim(l.record.Warning+"; "+l.durabilityNote(l.record), "; ")
+	return NodeUp, l.record.Warning
 }
 
-// durabilityNote says why a node is not durable, or that the node contradicts Config.Durable. Otherwise it returns "".
+// durabilityNote returns NodeStatus.NotDurable for a node with this record.
 func (l *link) durabilityNote(record Record) string {
-	switch {
-	case record.NotDurable == "", record.MayBeDurable && l.r.cfg.Durable:
-		return ""
-	case l.r.cfg.Durable:
-		return "it is declared durable, but " + record.NotDurable + ", so a crash can lose leases unnoticed"
+	if l.r.cfg.Durable {
+		return record.NotDurableIfDeclared
 	}
-	return "it does not count as durable, because " + record.NotDurable
+	return record.NotDurable
 }
 
 // updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Replica.mu.
@@ -90,6 +87,7 @@ func (l *link) updateStatus() {
 	}
 	l.status.State = state
 	l.status.Reason = reason
+	l.status.NotDurable = l.durabilityNote(l.record)
 	l.status.Refused = state == NodeDown && errors.Is(l.err, ErrRefused)
 	signal(l.r.wake)
 }

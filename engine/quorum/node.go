@@ -84,11 +84,11 @@ type Record struct {
 	Time time.Time
 	// Durable says that the node flushes every write to disk before it answers.
 	Durable bool
-	// NotDurable explains, for people, which setting keeps Durable false. It is empty if Cluster.Durable would not make
-	// the node count as durable either.
+	// NotDurable says, for people, why Durable is false.
 	NotDurable string
-	// MayBeDurable says that NotDurable only names a setting that the node does not show.
-	MayBeDurable bool
+	// NotDurableIfDeclared takes the place of NotDurable under Cluster.Durable. It is empty unless the node shows
+	// something that contradicts that declaration.
+	NotDurableIfDeclared string
 	// Alone says that no other replica can reach the node now, as with a file that this process has locked.
 	Alone bool
 	// Full says that the node is at its memory limit. It still takes writes, but the state should not grow.

@@ -65,11 +65,12 @@ type conn struct {
 	obsolete        atomic.Pointer[error] // obsolete has the reason why the server is no longer the node.
 	unansweredHosts atomic.Value          // unansweredHosts is a string that names the silent cluster members.
 
+	// server is what INFO and CONFIG GET returned in prepare, or in the last call of Record that succeeded.
+	server serverInfo
+
 	runID           string // runID is the server's run_id.
 	incarnationID   string // incarnationID changes when the server restarts or has been a Redis replica.
 	initialVote     string // initialVote is the field .promised as the connection began.
-	durability      durability
-	whyNoFlush      string // whyNoFlush is quorum.Record.NotDurable.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
 	neverUsed       bool   // neverUsed is quorum.Record.NeverUsed.
 	lowMemory       bool
@@ -132,7 +133,7 @@ func (c *conn) prepare(ctx context.Context) error {
 	c.limits = c.node.limitsOf(c.runID)
 	c.incarnationID = s.incarnationID(storedIncarnation)
 	c.neverUsed = unused.Val() == int64(1)
-	c.durability = s.durability()
+	c.server = s
 	return nil
 }
 
@@ -189,7 +190,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	pipe := c.redis.Pipeline()
 	query := queueServerQuery(ctx, pipe)
 	// Without a term, promise.lua only reads the record.
-	durable := c.durability.keepsData(false)
+	durable := c.server.keepsData(false)
 	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.incarnationID, durable)
 	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
@@ -198,17 +199,12 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 		return quorum.Record{}, err
 	}
 	incarnationChanged := s.incarnationID(c.incarnationID) != c.incarnationID
-	now := s.durability()
-	durabilityChanged := now.keepsData(false) != durable ||
-		now.keepsData(c.declaredDurable) != c.durability.keepsData(c.declaredDurable)
+	durabilityChanged := s.keepsData(false) != durable ||
+		s.keepsData(c.declaredDurable) != c.server.keepsData(c.declaredDurable)
 	if incarnationChanged || durabilityChanged {
 		return quorum.Record{}, errors.New("its replication, its appendfsync or its io-threads was changed")
 	}
-	c.durability = now
-	c.whyNoFlush = ""
-	if !now.distrusted { // Otherwise other settings would not help.
-		c.whyNoFlush = s.whyNoFlush()
-	}
+	c.server = s
 	values, err := answer.Slice()
 	if err != nil {
 		return quorum.Record{}, explain(err)
@@ -252,7 +248,7 @@ func (c *conn) adoptIncarnation(s serverInfo, vote string) bool {
 func (c *conn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
 	newestSeen := c.node.history.lastBatch()
 	c.declaredDurable = cluster.Durable
-	c.beginScript(promiseScript, c.incarnationID, c.durability.keepsData(c.declaredDurable),
+	c.beginScript(promiseScript, c.incarnationID, c.server.keepsData(c.declaredDurable),
 		p.Term, p.Replica, cluster.Name, cluster.Formerly)
 	answer, err := c.runScript(ctx)
 	if err != nil {
@@ -283,7 +279,7 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	if report.GivenUp != "" {
 		givenUp = fmt.Sprintf("%d %s", report.GivenUpAt, report.GivenUp)
 	}
-	c.beginScript(reportScript, c.incarnationID, c.durability.keepsData(durable),
+	c.beginScript(reportScript, c.incarnationID, c.server.keepsData(durable),
 		report.Longest.Milliseconds(), report.Term, givenUp,
 		report.Newest, report.WitnessTerm, report.RivalTerm, report.Witnesses)
 	_, err := c.runScript(ctx)

@@ -8,20 +8,28 @@ import (
 
 // This file judges whether a server is durable, which means that every write is on disk before it is answered.
 
-// durability is what a server shows of how it keeps its data in a restart.
-type durability struct {
-	// flushes says that the server's settings are known, and make it flush each write.
-	flushes bool
-	// distrusted says that a restart can lose writes, whatever those settings or the operator say.
-	distrusted bool
+// keepsData reports whether the server keeps its data in a restart. declared is quorum.Cluster.Durable, which stands in
+// for the settings, but does not count against replication or early answers.
+func (s serverInfo) keepsData(declared bool) bool {
+	return (declared || s.whyNoFlush() == "") && !s.replicated() && !s.answersEarly()
 }
 
-func (s serverInfo) durability() durability {
-	return durability{flushes: s.whyNoFlush() == "", distrusted: s.replicated() || s.answersEarly()}
+// durabilityNote says why the server is not durable, or that its settings contradict declared. Otherwise it returns "".
+func (s serverInfo) durabilityNote(declared bool) string {
+	const notDurable = "it does not count as durable, because "
+	switch why := s.whyNoFlush(); {
+	case s.replicated():
+		return notDurable + "it uses or has used replication"
+	case s.answersEarly():
+		return notDurable + "its io-threads is above 1"
+	case why == "", declared && why == settingsUnknown:
+		return ""
+	case declared:
+		return "it is declared durable, but " + why + ", so a crash can lose leases unnoticed"
+	default:
+		return notDurable + why
+	}
 }
-
-// keepsData reports whether the node keeps its data in a restart. declared is quorum.Cluster.Durable.
-func (d durability) keepsData(declared bool) bool { return (d.flushes || declared) && !d.distrusted }
 
 // settingsUnknown is the reason for a server that has an append-only file, but does not show when it flushes that file.
 const settingsUnknown = "CONFIG GET does not show its appendfsync"

@@ -27,6 +27,22 @@ func TestAServerThatSkipsFlushesDuringARewriteIsNotDurable(t *testing.T) {
 	}
 }
 
+// A promoted replica has no replicas and the right settings, so nothing else would tell an operator what is wrong.
+func TestAFormerReplicaSaysWhyItIsNotDurable(t *testing.T) {
+	t.Parallel()
+	server := startFlushing(t)
+	server.Do("REPLICAOF", "127.0.0.1", strings.TrimPrefix(startFlushing(t).Addr, "127.0.0.1:"))
+	server.Do("REPLICAOF", "NO", "ONE")
+
+	got := mustRecord(t, connect(t, nodeAt(t, server.Addr)))
+
+	const want = "it does not count as durable, because it uses or has used replication"
+	if got.Durable || got.NotDurable != want || got.NotDurableIfDeclared != want {
+		t.Errorf("got Durable = %t and the reasons %q and %q, want false and twice %q",
+			got.Durable, got.NotDurable, got.NotDurableIfDeclared, want)
+	}
+}
+
 // startFlushing starts a server with appendfsync always. Its user "manual" has the manual's rights, and its user
 // "blocked" may not run CONFIG. Neither has a password.
 func startFlushing(t *testing.T, args ...string) *redistest.Server {

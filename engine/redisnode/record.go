@@ -65,9 +65,7 @@ func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 
 		Server:        c.runID,
 		NeverUsed:     c.neverUsed,
-		Durable:       c.durability.keepsData(false),
-		NotDurable:    c.whyNoFlush,
-		MayBeDurable:  c.whyNoFlush == settingsUnknown,
+		Durable:       c.server.keepsData(false),
 		Full:          c.full,
 		LowMemory:     c.lowMemory,
 		Bulk:          true,
@@ -76,6 +74,9 @@ func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 		Unheard:       unansweredHosts,
 		HostsDown:     hosts.down,
 		Warning:       strings.Join(warnings, "; "),
+
+		NotDurable:           c.server.durabilityNote(false),
+		NotDurableIfDeclared: c.server.durabilityNote(true),
 	}
 }
 

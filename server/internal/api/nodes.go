@@ -33,6 +33,8 @@ type Node struct {
 	State string `json:"state" enums:"up,loading,out,down"`
 	// Why the node is not up, or a warning about it.
 	Reason string `json:"reason,omitempty"`
+	// Why the node may lose data in a restart. It is left out for a durable node.
+	NotDurable string `json:"not_durable,omitempty"`
 	// When the node entered this state.
 	Since time.Time `json:"since"`
 	// How many batches of changes the node has not acknowledged yet.

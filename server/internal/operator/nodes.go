@@ -33,6 +33,7 @@ func (op *Handlers) nodes() api.Nodes {
 			Name:           n.Name,
 			State:          n.State,
 			Reason:         n.Reason,
+			NotDurable:     n.NotDurable,
 			Since:          n.Since.UTC().Truncate(time.Millisecond),
 			Behind:         n.Behind,
 			LatencyMS:      api.Milliseconds(n.Latency),

@@ -37,7 +37,7 @@ func NewNodes() *cobra.Command {
 		Long: "Shows the storage nodes and the leader. " +
 			"STATE is up, loading (catching up), out (it lost its data or cannot be used) or down.\n" +
 			"FOR is the time in that state, BEHIND counts the writes that the node has not confirmed, " +
-			"and REASON says what is wrong.\n" +
+			"and REASON says what is wrong,\nor else why the node is not durable.\n" +
 			"Given several URLs, it warns of a server that does not answer, is not ready or has another leader.",
 		Example: "  permitd nodes",
 		Args:    cobra.NoArgs,
@@ -126,7 +126,7 @@ func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {
 			parse.FormatAge(time.Since(node.Since)),
 			strconv.Itoa(node.Behind),
 			fmt.Sprintf("%.2fms", node.LatencyMS),
-			strings.Join(strings.Fields(node.Reason), " "),
+			strings.Join(strings.Fields(cmp.Or(node.Reason, node.NotDurable)), " "),
 		})
 	}
 	if err := cli.PrintTable(out, "NODE STATE FOR BEHIND LATENCY REASON", rows); err != nil {
