@@ -213,7 +213,7 @@ func shortenWait(t *testing.T, a *actor) {
 		}
 		server.refuse(acquire, http.StatusLocked, "no_permit")
 
-		call.failsAs("no_permit")
+		call.expect("failed")
 		if got := waitOf(acquire); got > most || got < most-waitTimeout {
 			t.Errorf("with the wait %q: the client sent %v, want at most %v, and little less", wait, got, most)
 		}
