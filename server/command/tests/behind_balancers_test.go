@@ -38,7 +38,7 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 				if r.Method == http.MethodPost {
 					posts.Add(1)
 				}
-				if r.URL.Path == "/crash" {
+				if strings.HasPrefix(r.URL.Path, "/crash") {
 					panic(http.ErrAbortHandler)
 				}
 			})
@@ -46,11 +46,14 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 			stopped := testenv.Address(t)
 			config := readFile(t, "../../../deploy/"+test.file)
 			config = strings.NewReplacer("10.0.0.1:7707", stopped, "check inter 1s", test.checks).Replace(config)
+			if test.checks == "no-check" { // HAProxy cannot track a server that it does not check.
+				config = strings.ReplaceAll(config, "track permitd/", "# ")
+			}
 			var url string
 			if test.file == "nginx.conf" {
 				url = startNginx(t, config, running)
 			} else {
-				url = startProxyProgram(t, "haproxy -f", config, running)
+				url = startProxyProgram(t, "haproxy -f", withConsumeSlots(config), running)
 			}
 			testenv.Await(t, "the balancer listens, and has made its checks", func() (string, bool) {
 				status, err := statusOnNewConnection(http.MethodGet, url)
@@ -58,7 +61,10 @@ func TestTheShippedBalancersReachTheOnlyRunningServerOnceEvenIfItIsNotReady(t *t
 				return fmt.Sprint(status, err, checks.Load()), err == nil && checked
 			})
 
-			for path, want := range map[string]int{"/": http.StatusOK, "/crash": http.StatusBadGateway} {
+			for path, want := range map[string]int{
+				"/": http.StatusOK, "/crash": http.StatusBadGateway,
+				"/consume": http.StatusOK, "/crash/consume": http.StatusBadGateway,
+			} {
 				for range 2 {
 					got, err := statusOnNewConnection(http.MethodPost, url+path)
 					if arrived := posts.Swap(0); got != want || arrived != 1 {

@@ -53,6 +53,7 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 	for name, proxy := range map[string]frontProxy{
 		"nginx.conf":       {start: startShippedNginx},
 		"haproxy.cfg":      {start: startShippedHAProxy, checksHealth: true},
+		"consume slots":    {start: startHAProxyWithConsumeSlots, checksHealth: true},
 		"reverse-proxy.md": {start: startNginxOfTheManual},
 		"sign-in":          {start: startSignInMock},
 		"Apache":           {start: startApacheMock, hidesHangUps: true},
@@ -118,8 +119,26 @@ func startShippedNginx(t *testing.T, server string) string {
 }
 
 func startShippedHAProxy(t *testing.T, server string) string {
-	const patience = "\ttimeout check 1m\n" // A busy machine must not fail the health check.
-	return startProxyProgram(t, "haproxy -f", readFile(t, "../../../deploy/haproxy.cfg")+patience, server)
+	return startHAProxy(t, readFile(t, "../../../deploy/haproxy.cfg"), server)
+}
+
+func startHAProxyWithConsumeSlots(t *testing.T, server string) string {
+	return startHAProxy(t, withConsumeSlots(readFile(t, "../../../deploy/haproxy.cfg")), server)
+}
+
+// withConsumeSlots switches on the option in the text of haproxy.cfg.
+func withConsumeSlots(config string) string {
+	return strings.Replace(config, "# use_backend", "use_backend", 1)
+}
+
+// withDefault adds a line to the section defaults in the text of haproxy.cfg.
+func withDefault(config, line string) string {
+	return strings.Replace(config, "\ndefaults\n", "\ndefaults\n\t"+line+"\n", 1)
+}
+
+func startHAProxy(t *testing.T, config, server string) string {
+	const patience = "timeout check 1m" // A busy machine must not fail the health check.
+	return startProxyProgram(t, "haproxy -f", withDefault(config, patience), server)
 }
 
 func startNginxOfTheManual(t *testing.T, server string) string {
