@@ -30,6 +30,10 @@ final class Call {
         return key.equals(id);
     }
 
+    boolean wasSent() {
+        return attempts > 0;
+    }
+
     boolean wasRepeated() {
         return attempts > 1;
     }

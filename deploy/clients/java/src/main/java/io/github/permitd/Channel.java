@@ -17,7 +17,7 @@ import java.util.stream.DoubleStream;
  *
  * <ol>
  *   <li>{@link #submit} registers a {@link Waiter}, and the next tick makes the {@link Connection} dial.
- *   <li>{@link #opened} lets the waiter send its request through {@link Exchanges}.
+ *   <li>{@link #opened} lets the waiter send its request through {@link Exchanges}, if the {@link Window} has room.
  *   <li>{@link #receive} passes "granted" to the waiter, which registers a {@link Grant} and returns its {@link Lease}.
  *   <li>{@link #receive} passes renewals to that grant, and each tick checks its deadlines.
  * </ol>
@@ -106,7 +106,6 @@ final class Channel implements Liveness.Traffic {
                 state = State.CLOSED;
                 closeDeadline = loop.now() + RELEASE_TIMEOUT_MS;
             }
-            // All calls fail before the first cancel, which would let the next request out of the SendWindow.
             waiters.forEach(waiter -> waiter.result().completeExceptionally(PermitdException.closed()));
             List.copyOf(waiters).forEach(Waiter::withdraw);
             grantsById.values().forEach(Grant::clientClosed);
@@ -149,6 +148,11 @@ final class Channel implements Liveness.Traffic {
 
     /** Passes a message to the request that it responds to, or to the lease that it is about. */
     void receive(Message message) {
+        if (Exchanges.answersMarker(message)) {
+            // A server without a leader answers markers too. Their pongs must not put off the ping that shows that.
+            exchanges.window().markerAnswered();
+            return;
+        }
         liveness.messageArrived();
         message.list("warnings", JsonElement::getAsString).forEach(warnings::logOnce);
         if (message.has("clock_ms") && leaderClock.isInFuture(message.number("clock_ms"))) {
@@ -182,6 +186,7 @@ final class Channel implements Liveness.Traffic {
     }
 
     private void applyPong(Message pong, double pingSentAt) {
+        exchanges.window().pingTook(loop.now() - pingSentAt);
         if (pong.has("clock_ms")) {
             leaderClock.measure(pong.number("clock_ms"), pingSentAt);
             if (clockJumped) {
@@ -215,7 +220,6 @@ final class Channel implements Liveness.Traffic {
             liveness.leftSlowServer();
             connection.fail(new TimeoutException("the server stopped answering"));
         }
-        exchanges.tick();
         connection.closeParked();
         boolean closeWaits = state == State.CLOSED && !isDrained();
         connection.probe(connection.isOpen() && (closeWaits || !liveness.isResponsive()));

@@ -16,23 +16,31 @@ final class Exchanges {
     private static final Set<String> RESPONSE_TYPES =
             Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
 
-    /** A request without a final response. Its patience is how long it may take before the server is pinged. */
-    private record Pending(String type, double sentAt, double patience, Consumer<Message> handler) {}
+    private static final String MARKER_REF = "marker";
+    private static final String MARKER = Message.encode(Map.of("type", "ping", "ref", MARKER_REF));
+
+    /**
+     * A request without a final response.
+     *
+     * @param number what the {@link Window} calls an acquire or a consume, or 0 for other requests
+     * @param patience how long the request may take before the server is pinged
+     */
+    private record Pending(String type, long number, double sentAt, double patience, Consumer<Message> handler) {}
 
     private final Clock clock;
     private final Consumer<String> writer;
     private final Map<String, Pending> pendingByRef = new HashMap<>();
-    private final SendWindow window = new SendWindow();
+    private final Window window;
     private long lastRef;
 
     Exchanges(Clock clock, Consumer<String> writer) {
         this.clock = clock;
         this.writer = writer;
+        window = new Window(clock, () -> writer.accept(MARKER));
     }
 
-    /** Runs sender when the {@link SendWindow} has room for an acquire or a consume. */
-    void whenRoom(Runnable sender) {
-        window.whenRoom(sender);
+    Window window() {
+        return window;
     }
 
     /** Sends a request whose response is due immediately. */
@@ -43,10 +51,8 @@ final class Exchanges {
     /** Sends a request whose response may take the duration patience, and returns its ref. */
     String send(String type, Map<String, Object> fields, double patience, Consumer<Message> handler) {
         String ref = nextRef();
-        write(ref, fields, new Pending(type, clock.now(), patience, handler));
-        if (type.equals("acquire") || type.equals("consume")) {
-            window.sent(ref);
-        }
+        long number = type.equals("acquire") || type.equals("consume") ? window.countRequest() : 0;
+        write(ref, fields, new Pending(type, number, clock.now(), patience, handler));
         return ref;
     }
 
@@ -61,7 +67,7 @@ final class Exchanges {
             // An earlier release of this lease is unanswered, and its response must still reach its own handler.
             ref = nextRef();
         }
-        write(ref, fields, new Pending("release", clock.now(), 0, handler));
+        write(ref, fields, new Pending("release", 0, clock.now(), 0, handler));
     }
 
     /** Cancels the request with this ref, whose own responses are ignored from now on. */
@@ -70,7 +76,6 @@ final class Exchanges {
         Map<String, Object> message = new HashMap<>(fields);
         message.put("of", ref);
         send("cancel", message, handler);
-        window.settled(ref);
     }
 
     private String nextRef() {
@@ -83,6 +88,11 @@ final class Exchanges {
         message.put("ref", ref);
         pendingByRef.put(ref, request);
         writer.accept(Message.encode(message));
+    }
+
+    /** Returns whether a message is the pong of the window's marker, which is no pending request. */
+    static boolean answersMarker(Message message) {
+        return message.is("pong") && message.text("ref").equals(MARKER_REF);
     }
 
     /** Returns whether a message responds to a pending request. The next two methods need such a message. */
@@ -99,10 +109,11 @@ final class Exchanges {
         String ref = response.text("ref");
         Pending request = pendingByRef.remove(ref);
         if (response.is("waiting")) {
-            pendingByRef.put(ref, new Pending(request.type(), request.sentAt(), 0, request.handler()));
+            pendingByRef.put(
+                    ref, new Pending(request.type(), request.number(), request.sentAt(), 0, request.handler()));
         }
         request.handler().accept(response);
-        window.settled(ref);
+        window.readUpTo(request.number());
     }
 
     /** Returns whether a request other than a ping was sent at this time or later, and has outlasted its patience. */
@@ -115,10 +126,6 @@ final class Exchanges {
 
     boolean hasCancel() {
         return pendingByRef.values().stream().anyMatch(request -> request.type().equals("cancel"));
-    }
-
-    void tick() {
-        window.tick();
     }
 
     /** Forgets all requests at the end of a connection. */

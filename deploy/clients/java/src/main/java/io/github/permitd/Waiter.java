@@ -1,7 +1,6 @@
 package io.github.permitd;
 
 import com.google.gson.JsonObject;
-import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -13,10 +12,7 @@ import java.util.function.Consumer;
  *
  * @param <R> Lease for an acquire, or Consumed for a consume
  */
-final class Waiter<R> {
-    /** After the end of the wait, a server gets this long to respond. It may look for a leader for 10 s. */
-    private static final long RESPONSE_TIMEOUT_MS = 15_000;
-
+final class Waiter<R> implements Window.Entry {
     /** A proxy's 404 is retried for this long, if the URL has worked before. */
     private static final long MISSING_ROUTE_MS = 30_000;
 
@@ -38,7 +34,7 @@ final class Waiter<R> {
     private enum State {
         /** No attempt is under way. The waiter needs a connection, or waits for retryAt. */
         UNSENT,
-        /** An attempt waits in the {@link SendWindow} or is on its way, and has had no response. */
+        /** An attempt has had no response. It is on its way, or the {@link Window} has held it back. */
         SENT,
         /** The server has responded with "waiting". */
         QUEUED,
@@ -56,6 +52,7 @@ final class Waiter<R> {
     private final Call call;
     private final CompletableFuture<R> result = new CompletableFuture<>();
     private final double beganAt;
+    private final TimeLimits limits;
 
     /** The fields that all attempts have. */
     private final Map<String, Object> fields;
@@ -66,6 +63,9 @@ final class Waiter<R> {
     private double retryAt = Clock.NEVER;
     private int refusalsInARow;
     private PermitdException lastError;
+
+    /** Whether the first attempt has had to wait for room. */
+    private boolean heldBack;
 
     // These are the last response "waiting", and when it was read.
     private Message lastWaiting;
@@ -87,7 +87,8 @@ final class Waiter<R> {
         this.request = request;
         loop = channel.loop();
         beganAt = loop.now();
-        waitDeadline = beganAt + request.waitOf(consumes()).toMillis();
+        limits = new TimeLimits(request.waitOf(consumes()).toNanos() / 1e6, request.timeoutMillis());
+        waitDeadline = beganAt + limits.maxWait();
         fields = request.message(semaphore);
         // Servers remember each key for a minute, which is too costly for a consume that does not wait.
         boolean needsKey = !consumes() || waitDeadline > beganAt;
@@ -119,8 +120,8 @@ final class Waiter<R> {
 
     /** Starts the call's timeout, and sends the first attempt if there is a connection. */
     void start() {
-        if (Double.isFinite(request.timeoutMillis())) {
-            EventLoop.Timer timer = loop.schedule(beganAt + request.timeoutMillis(), this::timeOut);
+        if (Double.isFinite(limits.timeout())) {
+            EventLoop.Timer timer = loop.schedule(beganAt + limits.timeout(), this::timeOut);
             result.whenComplete((value, error) -> loop.cancel(timer));
         }
         send();
@@ -134,16 +135,29 @@ final class Waiter<R> {
         }
         if (state == State.ENDED) {
             channel.exchanges().cancel(refToCancel, call.cancelFields(channel.features()), this::cancelAnswered);
-        } else {
-            state = State.SENT;
-            channel.exchanges().whenRoom(this::sendAttempt);
+            return;
+        }
+        state = State.SENT;
+        if (!call.wasSent()) {
+            channel.exchanges().window().sendWhenRoom(this);
+            heldBack = !call.wasSent();
+        } else if (!hasCallerLeft()) {
+            sendAttempt();
         }
     }
 
-    private void sendAttempt() {
-        if (result.isDone()) {
-            return;
-        }
+    @Override
+    public boolean hasCallerLeft() {
+        return result.isDone();
+    }
+
+    @Override
+    public boolean isShortOfTime() {
+        return limits.isShortOfTime(loop.now() - beganAt);
+    }
+
+    @Override
+    public void sendAttempt() {
         if (consumes() && !channel.features().contains("consume")) {
             fail(new PermitdException("upgrade_required", "consume needs permitd 0.4 or newer: upgrade the server"));
             return;
@@ -161,11 +175,10 @@ final class Waiter<R> {
         refToCancel = channel.exchanges().send(consumes() ? "consume" : "acquire", message, patience(), this::answered);
     }
 
-    /** Returns what is left of the program's own wait. That is 0 only for a request that never wanted to wait. */
+    /** Returns what is left of the wait on the server. That is 0 only for a request that never wanted to wait. */
     private long remainingWait() {
         long elapsed = (long) (loop.now() - beganAt);
-        Duration wait = request.waitOf(consumes());
-        return Math.max(wait.toMillis() - elapsed, wait.isZero() ? 0 : 1);
+        return Math.max((long) limits.serverWait(heldBack) - elapsed, limits.maxWait() == 0 ? 0 : 1);
     }
 
     private void answered(Message response) {
@@ -201,6 +214,12 @@ final class Waiter<R> {
     }
 
     private void refused(Message refusal) {
+        if (state == State.QUEUED
+                && limits.shortensWait()
+                && refusal.text("kind").equals("no_permit")) {
+            // The call ends at its timeout. Its cancel then removes the place that the server keeps for a key.
+            return;
+        }
         if (request.stays() && refusal.text("kind").equals("no_permit") && !refusal.has("stay_ms")) {
             channel.warnings().logOnce(STAY_IGNORED);
         }
@@ -297,7 +316,8 @@ final class Waiter<R> {
 
     private double responseDeadline() {
         double routeMissingSince = channel.connection().routeMissingSince().orElse(Clock.NEVER);
-        return Math.min(waitDeadline + RESPONSE_TIMEOUT_MS, Math.max(routeMissingSince, beganAt) + MISSING_ROUTE_MS);
+        double routeDeadline = Math.max(routeMissingSince, beganAt) + MISSING_ROUTE_MS;
+        return Math.min(waitDeadline + TimeLimits.RESPONSE_TIMEOUT_MS, routeDeadline);
     }
 
     /** Ends the call at its Request.timeout. Programs fail open in an outage, so nothing else may look like one. */

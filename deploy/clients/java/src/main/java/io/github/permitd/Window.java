@@ -1,0 +1,159 @@
+package io.github.permitd;
+
+import java.util.ArrayDeque;
+import java.util.Queue;
+
+/**
+ * Limits the acquires and consumes that the server has not read yet. It belongs to the event loop. See "In a spike" in
+ * deploy/clients/PROTOCOL.md.
+ *
+ * <p>A request that was sent cannot be taken back, and releases wait behind it. Say callers have a timeout of 3 s, and
+ * call twice as often as the server answers. If all requests were sent, the server would soon serve only callers who
+ * have left. So further requests wait here, in order, where giving up costs nothing. All other messages pass them.
+ *
+ * <p>A response shows that the server has read a request, but it also waits for the nodes and the policy. So a busy
+ * client sends a marker too, which is a ping that the server answers as soon as it has read that far. While requests
+ * wait here, a late marker shrinks the window, and a timely one grows it.
+ */
+final class Window {
+    // These are the size outside a spike, and the smallest size in one.
+    private static final int CALM_SIZE = 2048;
+    private static final int MIN_SIZE = 4;
+
+    // While the window has room, a marker needs this many unread requests, and this long since the last marker.
+    private static final int MARKER_FROM = 16;
+    private static final long MARKER_INTERVAL_MS = 50;
+
+    /** A marker with a longer delay shrinks the window, if requests wait for room. */
+    private static final long MARKER_LATE_MS = 100;
+
+    /** After this delay, no request has room until the marker is answered. */
+    private static final long MARKER_OVERDUE_MS = 300;
+
+    /** A call whose first attempt needs room. */
+    interface Entry {
+        boolean hasCallerLeft();
+
+        /** Returns whether a response in a spike would come too late for an attempt that is sent now. */
+        boolean isShortOfTime();
+
+        /** Sends the attempt and calls {@link #countRequest}, or else fails the call. */
+        void sendAttempt();
+    }
+
+    private final Clock clock;
+    private final Runnable markerSender;
+
+    /** The calls that wait for room, oldest first. Their callers may have left. */
+    private final Queue<Entry> unsent = new ArrayDeque<>();
+
+    /** Whether a caller has left before its turn, and unsent has not been empty since. */
+    private boolean overrun;
+
+    /** How many requests may be unread. It outlives a connection, since a spike does too. */
+    private long size = CALM_SIZE;
+
+    // These are the numbers of the last request that was sent, is known to be read, and went before the last marker.
+    private long lastSent;
+    private long lastRead;
+    private long lastBeforeMarker;
+
+    private boolean awaitingMarker;
+    private double markerSentAt = Clock.LONG_AGO;
+
+    /** The shortest round trip on this connection, which stands for the network's delay. */
+    private double fastestPing = Clock.NEVER;
+
+    Window(Clock clock, Runnable markerSender) {
+        this.clock = clock;
+        this.markerSender = markerSender;
+    }
+
+    /** Has the call send its first attempt, now or once the server has read enough. */
+    void sendWhenRoom(Entry call) {
+        unsent.add(call);
+        fill();
+    }
+
+    /** Counts an acquire or a consume that is being sent, and returns its number. The first number is 1. */
+    long countRequest() {
+        return ++lastSent;
+    }
+
+    /** Notes that the server has read all requests up to the one with this number. */
+    void readUpTo(long number) {
+        lastRead = Math.max(lastRead, number);
+        if (!unsent.isEmpty()) {
+            fill();
+        }
+    }
+
+    void pingTook(double roundTrip) {
+        fastestPing = Math.min(fastestPing, roundTrip);
+    }
+
+    /** Handles the pong of the marker, and adapts the size to the time that it took. */
+    void markerAnswered() {
+        if (unsent.isEmpty()) {
+            size = CALM_SIZE;
+        } else if (markerDelay() > MARKER_LATE_MS) {
+            size = Math.max(MIN_SIZE, Math.min(size, unread()) / 2);
+        } else {
+            size += size / 2;
+        }
+        pingTook(clock.now() - markerSentAt);
+        awaitingMarker = false;
+        readUpTo(lastBeforeMarker);
+    }
+
+    /** Forgets all but the size at the end of a connection. The calls ask again over the next one. */
+    void clear() {
+        unsent.clear();
+        overrun = false;
+        lastRead = lastSent;
+        awaitingMarker = false;
+        markerSentAt = Clock.LONG_AGO;
+        fastestPing = Clock.NEVER;
+    }
+
+    /**
+     * Sends the requests that have room, and then a marker if one is due.
+     *
+     * <p>In a lasting spike, the oldest request is always about to time out. So once callers leave before their turn, a
+     * request that is short of time is not sent either, and ends at its own timeout.
+     */
+    private void fill() {
+        while (!unsent.isEmpty() && hasRoom()) {
+            Entry call = unsent.remove();
+            boolean left = call.hasCallerLeft();
+            overrun = !unsent.isEmpty() && (overrun || left);
+            if (!left && !(overrun && call.isShortOfTime())) {
+                call.sendAttempt();
+            }
+        }
+        if (!awaitingMarker && isMarkerDue()) {
+            awaitingMarker = true;
+            markerSentAt = clock.now();
+            lastBeforeMarker = lastSent;
+            markerSender.run();
+        }
+    }
+
+    private boolean hasRoom() {
+        boolean overdue = awaitingMarker && markerDelay() > MARKER_OVERDUE_MS;
+        return unread() < size && !overdue;
+    }
+
+    private boolean isMarkerDue() {
+        return unread() >= size || unread() >= MARKER_FROM && clock.now() >= markerSentAt + MARKER_INTERVAL_MS;
+    }
+
+    /** Returns how much longer than the fastest ping the last marker has taken by now. */
+    private double markerDelay() {
+        return clock.now() - markerSentAt - fastestPing;
+    }
+
+    private long unread() {
+        return lastSent - lastRead;
+    }
+}
