@@ -138,11 +138,11 @@ final class Waiter<R> implements Window.Entry {
             return;
         }
         state = State.SENT;
-        if (!call.wasSent()) {
+        if (call.wasSent()) {
+            channel.exchanges().window().sendAgain(this);
+        } else {
             channel.exchanges().window().sendWhenRoom(this);
             heldBack = !call.wasSent();
-        } else if (!hasCallerLeft()) {
-            sendAttempt();
         }
     }
 

@@ -30,7 +30,7 @@ final class Window {
     /** After this delay, no request has room until the marker is answered. */
     private static final long MARKER_OVERDUE_MS = 300;
 
-    /** A call whose first attempt needs room. */
+    /** A call whose next attempt needs room. */
     interface Entry {
         boolean hasCallerLeft();
 
@@ -46,6 +46,9 @@ final class Window {
 
     /** The calls that wait for room, oldest first. Their callers may have left. */
     private final Queue<Entry> unsent = new ArrayDeque<>();
+
+    /** The calls whose further attempts wait, because {@link #CALM_SIZE} requests are unread. */
+    private final Queue<Entry> repeats = new ArrayDeque<>();
 
     /** Whether a caller has left before its turn, and unsent has not been empty since. */
     private boolean overrun;
@@ -75,6 +78,15 @@ final class Window {
         fill();
     }
 
+    /**
+     * Has the call send a further attempt, which passes all first attempts and ignores a spike. Only the calm size
+     * limits it, so that a release need not wait behind 100,000 attempts after a reconnect.
+     */
+    void sendAgain(Entry call) {
+        repeats.add(call);
+        fill();
+    }
+
     /** Counts an acquire or a consume that is being sent, and returns its number. The first number is 1. */
     long countRequest() {
         return ++lastSent;
@@ -83,7 +95,7 @@ final class Window {
     /** Notes that the server has read all requests up to the one with this number. */
     void readUpTo(long number) {
         lastRead = Math.max(lastRead, number);
-        if (!unsent.isEmpty()) {
+        if (!unsent.isEmpty() || !repeats.isEmpty()) {
             fill();
         }
     }
@@ -109,6 +121,7 @@ final class Window {
     /** Forgets all but the size at the end of a connection. The calls ask again over the next one. */
     void clear() {
         unsent.clear();
+        repeats.clear();
         overrun = false;
         lastRead = lastSent;
         awaitingMarker = false;
@@ -123,7 +136,13 @@ final class Window {
      * request that is short of time is not sent either, and ends at its own timeout.
      */
     private void fill() {
-        while (!unsent.isEmpty() && hasRoom()) {
+        while (!repeats.isEmpty() && unread() < CALM_SIZE) {
+            Entry call = repeats.remove();
+            if (!call.hasCallerLeft()) {
+                call.sendAttempt();
+            }
+        }
+        while (repeats.isEmpty() && !unsent.isEmpty() && hasRoom()) {
             Entry call = unsent.remove();
             boolean left = call.hasCallerLeft();
             overrun = !unsent.isEmpty() && (overrun || left);
@@ -145,7 +164,8 @@ final class Window {
     }
 
     private boolean isMarkerDue() {
-        return unread() >= size || unread() >= MARKER_FROM && clock.now() >= markerSentAt + MARKER_INTERVAL_MS;
+        boolean full = unread() >= size || !repeats.isEmpty();
+        return full || unread() >= MARKER_FROM && clock.now() >= markerSentAt + MARKER_INTERVAL_MS;
     }
 
     /** Returns how much longer than the fastest ping the last marker has taken by now. */

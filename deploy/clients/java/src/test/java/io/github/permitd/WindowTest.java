@@ -138,6 +138,23 @@ class WindowTest {
         assertEquals(1, sentAfterMarker(5000));
     }
 
+    @Test
+    void furtherAttemptsPassHeldCallsUpToTheCalmSize() {
+        beginSpike();
+        call("held");
+
+        for (int i = 0; i < 3000; i++) {
+            window.sendAgain(new FakeCall("again"));
+        }
+        assertEquals(2048 - 16, sent.size());
+        window.readUpTo(2048);
+        window.readUpTo(3016);
+
+        assertEquals(3000, sent.size());
+        assertEquals(1, sentAfterMarker(0));
+        assertEquals(3000, sent.indexOf("held"));
+    }
+
     /** Leaves 16 requests unread until their marker is overdue. */
     private void beginSpike() {
         window.pingTook(0);
