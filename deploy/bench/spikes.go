@@ -26,6 +26,7 @@ var spikeRows = []row{
 	{"spike2000", "2,000 WebSockets send twice the pairs that the leader can answer", func(b *bench) {
 		b.spike(spike{connections: 2000, onlyLeasesCount: true})
 	}},
+	{"spikerest", "REST consumes through HAProxy, at 2 and 5 times a throttled server's capacity", (*bench).restSpike},
 }
 
 const (
