@@ -29,7 +29,7 @@ const (
 func (b *bench) restSpike() {
 	server := b.startThrottledServer()
 	pool := newRESTPool(server.url)
-	consume := func(int) { b.check(pool.post(restSpikePath, "", time.Minute)) }
+	consume := func(int) { b.check(pool.post(restSpikePath, "", 10*time.Second)) }
 	runLoad(callers, time.Second, consume) // This only warms up.
 	capacity := runLoad(callers, 3*time.Second, consume)
 	server.end(syscall.SIGKILL)
