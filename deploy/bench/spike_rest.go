@@ -96,7 +96,7 @@ func (b *bench) floodREST(base string, perSecond float64) (answered float64, los
 	}
 	pool := newRESTPool(base)
 	for sent := 0.0; time.Since(began) < restSpikeLength; time.Sleep(5 * time.Millisecond) {
-		for ; sent < perSecond*time.Since(began).Seconds(); sent++ {
+		for due := perSecond * time.Since(began).Seconds(); sent < due; sent++ {
 			work.Go(func() {
 				err := pool.post(restSpikePath, "", restSpikeTimeout)
 				if at := time.Since(began); err == nil && at > restSpikeLength/2 && at <= restSpikeLength {
