@@ -42,7 +42,7 @@ func TestRelease020TreatsAnUndeclaredNameAsItsCallers(t *testing.T) {
 		}
 		expectDefiner(s, "lock", "its callers")
 		s.expect(409, "POST "+lock+"/acquire", "limit=5").has(t, "kind=limit_mismatch")
-		s.expect(429, "POST "+lock+"/acquire", "limit=1")
+		s.expect(423, "POST "+lock+"/acquire", "limit=1")
 	}
 	old.expect(200, "POST "+sms+"/consume", "rate=2/366d,burst=9").has(t, "budgets.requests.remaining=1")
 
