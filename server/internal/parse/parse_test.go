@@ -235,3 +235,19 @@ func TestJSONThatIsValidYAMLIsReadDespiteWhatLooksLikeAComment(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheCommaBeforeAnOptionCutsARate(t *testing.T) {
+	for text, want := range map[string]string{
+		"10/h":                    "10/h",
+		"10/h,burst=2":            "10/h",
+		"10/h, 2":                 "10/h",
+		"1,000":                   "1,000",
+		"1,000/h,burst=2":         "1,000/h",
+		"5/s,100/m":               "5/s,100/m",
+		"5/day,zone=Europe/Paris": "5/day",
+	} {
+		if got, _, _ := CutOption(text); got != want {
+			t.Errorf("%q: got the value %q, want %q", text, got, want)
+		}
+	}
+}

@@ -93,13 +93,14 @@ func IsRate(text string) bool {
 // CutOption cuts a text such as "10/h,burst=2" at the comma before its first option. A comma within an amount, as in
 // "1,000/h", or between two rates stays in the value, so that the error for the value can name the real mistake.
 func CutOption(text string) (value, options string, found bool) {
+	lastSlash := strings.LastIndexByte(text, '/')
 	for i, c := range text {
 		if c != ',' {
 			continue
 		}
 		value, options = text[:i], text[i+1:]
 		beginsWithDigit := strings.IndexAny(strings.TrimSpace(options), "0123456789") == 0
-		endsLastRate := strings.Contains(value, "/") && !strings.Contains(options, "/")
+		endsLastRate := 0 <= lastSlash && lastSlash < i
 		if !beginsWithDigit || endsLastRate {
 			return value, options, true
 		}
