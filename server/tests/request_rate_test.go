@@ -279,6 +279,20 @@ func TestOnlyACostThatCanBeABudgetGetsADeclaration(t *testing.T) {
 	})
 }
 
+func TestARateInTheFieldLimitIsCalledARate(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		const advice = "limit must be an integer; 5/s is a rate, so send it in the field rate"
+		for _, route := range []string{"/acquire", "/consume", "/hold"} {
+			for _, body := range []string{"limit=5/s", `{"limit": "5/s"}`} {
+				assert.Contains(t, s.operate(400, "POST", db+route, body), advice, `"field":"limit"`)
+			}
+		}
+		assert.Lacks(t, s.consume(400, "limit=many"), "is a rate")
+		assert.Lacks(t, s.operate(400, "PUT", db, "limit=5/s"), "field rate") // A definition has no such field.
+		s.consume(200, "rate=5/s")
+	})
+}
+
 func TestARateIsForOneSemaphore(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		for _, path := range []string{"/v1/acquire", "/v1/consume", "/v1/hold"} {

@@ -314,12 +314,19 @@ func Unmarshal(text []byte, into any) error {
 		if quoted != nil && json.Unmarshal(quoted[1], reflect.New(e.GoType).Interface()) == nil {
 			return badRequest(fieldOf(e), "%s must be written without quotes: %s, not %[2]q", fieldOf(e), quoted[1])
 		}
+		rate := quotedRate.FindSubmatch(text[e.ByteOffset:])
+		if rate != nil && fieldOf(e) == "limit" && fieldsOf(into)["rate"] != noField {
+			return badRequest("limit", "limit must be an integer; %s is a rate, so send it in the field rate", rate[1])
+		}
 	}
 	return Explain(err)
 }
 
 // quotedLiteral matches a number or a boolean in quotes, which is how httpie sends limit=1.
 var quotedLiteral = regexp.MustCompile(`^"(-?\d+|true|false)"`)
+
+// quotedRate matches a text such as "5/s".
+var quotedRate = regexp.MustCompile(`^"(\d[\w.,]{0,20}/[\w.,=]{1,40})"`)
 
 func fieldOf(e *json.SemanticError) string {
 	return strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
