@@ -85,6 +85,21 @@ func TestADefinitionThatAllowsMoreThanCallersHaveNamedWarns(t *testing.T) {
 	}
 }
 
+// The operator has undeclared db too early, and must raise its limit again, since no caller may.
+func TestRestoringTheCallersLimitAfterUndeclareIsNoCauseForAWarning(t *testing.T) {
+	t.Parallel()
+	for _, command := range []string{"import - --dry-run", "import -", "resize db 3"} {
+		t.Run(command, func(t *testing.T) {
+			s := newShell(t)
+			s.expectOutput("acquire db --limit 3 --ttl 1h")
+			s.expectOutput("resize db 1")
+			s.expectOutput("undeclare db")
+
+			s.expectExit(0, "semaphores: {db: {limit: 3}}", command, "!allows more")
+		})
+	}
+}
+
 func TestADryRunJudgesANameByTheEntryThatWillDefineIt(t *testing.T) {
 	s := newShell(t)
 	s.expectOutput("acquire r/a --limit 1 --ttl 1h")

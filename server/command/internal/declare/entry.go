@@ -50,6 +50,8 @@ type definitionEntry struct {
 	before client.Definition
 	// createdByRequest says that the semaphore is not declared yet. Declaring it is a change even if no field differs.
 	createdByRequest bool
+	// definedByCallers says that before has the limit and the rate that callers have named.
+	definedByCallers bool
 	// formerTemplate is the template that has defined the semaphore so far.
 	formerTemplate string
 	// pausedTemplates has the patterns of the paused templates that a new template overrides for some names.
@@ -193,6 +195,7 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 	e.rev = s.Rev
 	e.before = s.Definition
 	e.createdByRequest = !s.Declared
+	e.definedByCallers = s.Rev > 0 && !s.Declared && s.Status.Template == "" && s.ChangedAt.IsZero()
 	e.formerTemplate = s.Status.Template
 	if e.formerTemplate != "" {
 		e.rev = 0

@@ -61,7 +61,7 @@ func (im *Importer) preview(
 // warning.
 func (f *File) callersOverridden(ctx context.Context, c *client.Client, e *definitionEntry) []string {
 	switch {
-	case e.section == sectionSemaphores && e.rev > 0 && e.createdByRequest && !e.before.ObserveOnly:
+	case e.definedByCallers:
 		named := map[string]lint.Named{e.name: namedOf(&e.before)}
 		return lint.CallersOverridden("the declaration", named, canonical(e.merged))
 	case e.section == sectionTemplates && e.rev == 0 && !e.merged.ObserveOnly:
