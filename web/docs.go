@@ -31,15 +31,22 @@ var contents = []struct {
 	names []string
 }{
 	{"Start", []string{
-		"index", "tutorial", "limits", "leases", "queue", "rates", "run", "clients", "api", "guarantees", "operating",
+		"index", "tutorial", "limits", "leases", "rates", "run", "python", "javascript", "go", "java", "guarantees",
+		"operating",
 	}},
-	{"Concepts", []string{"how-it-works", "semaphores", "retries", "tenants", "policies"}},
-	{"APIs and languages", []string{"hold-streams", "channel", "python", "javascript", "go", "java"}},
+	{"Concepts", []string{
+		"how-it-works", "semaphores", "queue", "lease-details", "budgets", "retries", "tenants", "policies",
+	}},
+	{"APIs and languages", []string{
+		"api", "api-admin", "hold-streams", "channel", "run-details", "clients", "python-streaming", "java-migration",
+	}},
 	{"Guides", []string{
 		"scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
 		"adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
 	}},
-	{"Production", []string{"docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console", "spikes"}},
+	{"Production", []string{
+		"configuration", "docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console", "spikes",
+	}},
 	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},
 	{"When it fails", []string{"troubleshooting", "alerts", "stepping-in", "history", "redis-failures", "data-loss"}},
 	{"Reference", []string{"faq", "commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
@@ -48,14 +55,12 @@ var contents = []struct {
 // moved maps each removed page of an earlier release to the page or section that has its content now.
 var moved = map[string]string{
 	"install":           "./#installing",
-	"api-admin":         "api#administration",
 	"api-retries":       "retries",
 	"writing-a-client":  "channel#writing-a-client",
 	"hard-limits":       "definitions#hard-limits",
 	"recipes":           "limits#guides",
 	"changing-limits":   "trying-a-limit",
 	"openai":            "model-apis#staying-under-a-providers-rate-limits",
-	"configuration":     "operating#configuring-the-server",
 	"benchmarks":        "performance#how-the-benchmarks-were-run",
 	"overload":          "alerts#overload",
 	"sizing":            "performance#memory",

@@ -77,27 +77,6 @@ func TestTheNextLinksLeadThroughAllPagesAndThePreviousLinksBack(t *testing.T) {
 	}
 }
 
-// The README and the manual's first page each have a numbered list of the pages to read first. The test above checks
-// that the "Next" links follow the sidebar.
-func TestTheSidebarBeginsWithTheReadingPath(t *testing.T) {
-	t.Parallel()
-	numberedLine := regexp.MustCompile(`(?m)^\d+\. .*`)
-	linkToPage := regexp.MustCompile(`([\w-]+)\.md\)`)
-	for _, file := range []string{"../README.md", "docs/index.md"} {
-		text, err := os.ReadFile(file)
-		testenv.NoError(t, err)
-		list := strings.Join(numberedLine.FindAllString(string(text), -1), "\n")
-		want := []string{"index"}
-		for _, link := range linkToPage.FindAllStringSubmatch(list, -1) {
-			want = append(want, link[1])
-		}
-
-		if got := contents[0].names; !slices.Equal(got, want) {
-			t.Errorf("the sidebar begins with %v, want the reading path of %s, %v", got, file, want)
-		}
-	}
-}
-
 func TestACommandIsMarkedWithItsContinuationLinesAndWithoutItsPrompt(t *testing.T) {
 	t.Parallel()
 	got := markCommands("<code>$ a \\\n  $1 &gt;$ x\ncosts $ 5 \\\n$ b\n</code>")

@@ -190,7 +190,7 @@ function outdatedData({nodes}) {
 /** @param {{nodes?: {unusable_files?: {server?: string, flag: string}[]}}} cluster */
 const unusableFiles = ({nodes}) => (nodes?.unusable_files ?? []).map(({server = "This server", flag}) => ({
   name: server, tag: `${flag} unusable`, text: "The server cannot use this file, and may not restart with it. Its log says why.",
-  to: "docs/operating#what-you-can-replace-without-a-restart", toText: "What to do",
+  to: "docs/configuration#what-you-can-replace-without-a-restart", toText: "What to do",
 }))
 
 const resting = semaphores => semaphores.filter(s => s.status.resting_ms).slice(0, 1).map(s => ({

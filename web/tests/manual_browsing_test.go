@@ -139,8 +139,8 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"fairness":               "limits#fairness-between-customers",
 		"priorities":             "queue#priority", // another ending
 		"restore":                "backups#restoring",
-		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
-		"failover":               "how-it-works#failover",            // the most linked of such headings
+		"how do I renew a lease": "lease-details#renewing-a-lease-yourself", // a question
+		"failover":               "how-it-works#failover",                   // the most linked of such headings
 		"rate limit":             "rates#rates-and-quotas",
 		"kuberntes":              "kubernetes#kubernetes", // a typo
 		"architecture":           "how-it-works#architecture",

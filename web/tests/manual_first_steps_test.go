@@ -65,8 +65,8 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
 	for _, file := range []string{
-		"../../README.md", "../docs/tutorial.md", "../docs/limits.md", "../docs/leases.md", "../docs/queue.md",
-		"../docs/rates.md", "../docs/run.md", "../docs/semaphores.md",
+		"../../README.md", "../docs/tutorial.md", "../docs/limits.md", "../docs/leases.md", "../docs/rates.md",
+		"../docs/run.md", "../docs/semaphores.md", "../docs/queue.md", "../docs/lease-details.md", "../docs/budgets.md",
 	} {
 		r.followFile(file)
 		if t.Failed() {

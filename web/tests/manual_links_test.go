@@ -60,7 +60,11 @@ func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
 // invisible anchors, in a paragraph that links to the new page. The served manual leaves those anchors out.
 func TestTheMarkdownOfASplitPageKeepsItsAnchorsBesideALinkToTheNewPage(t *testing.T) {
 	t.Parallel()
-	splitFrom := map[string]string{"polling": "queue", "kubernetes": "operating", "reverse-proxy": "operating"}
+	splitFrom := map[string]string{
+		"polling": "queue", "kubernetes": "operating", "reverse-proxy": "operating", "configuration": "operating",
+		"budgets": "rates", "lease-details": "leases", "run-details": "run", "api-admin": "api",
+		"python-streaming": "python", "java-migration": "java",
+	}
 	for _, h := range releasedHeadings(t) {
 		oldPage, id, _ := strings.Cut(h.old, "#")
 		newPage, _, _ := strings.Cut(h.now, "#")

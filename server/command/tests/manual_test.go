@@ -119,7 +119,7 @@ func readFile(t *testing.T, name string) string {
 // explainedAt has the place in the manual to which the row of a command links. A subcommand without an entry links to
 // that of its parent.
 var explainedAt = map[string]string{
-	"run": "run.md", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself",
+	"run": "run.md", "proxy": "proxy.md", "acquire": "lease-details.md#renewing-a-lease-yourself",
 	"consume": "rates.md#consume",
 	"why":     "troubleshooting.md#my-job-waits", "history": "history.md", "events": "history.md#audit-log",
 	"create": "definitions.md", "edit": "definitions.md", "template": "semaphores.md#templates",
