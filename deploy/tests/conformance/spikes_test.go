@@ -152,13 +152,15 @@ func holdCallsBack(t *testing.T, a *actor) {
 	server.closeClient(a)
 }
 
-// When the server reads again, one caller has left, and "late" has less than 1 s of its 4 s left.
+// When the server reads again, one caller has left, and "late" has less than 1 s of its 4 s left. The last request of
+// the list is sent in any case, and most actors can swap two calls. So a short call separates "late" from "patient".
 func skipLateCalls(t *testing.T, a *actor) {
 	server, holder := beginSpike(t, a)
 	leaveBeforeTurn(a, "100ms")
 	late := a.request("anna", "late", request{Timeout: "4000ms"})
-	leaveBeforeTurn(a, "3500ms")
+	leaveBeforeTurn(a, "200ms")
 	a.request("anna", "patient", request{Timeout: longTimeout})
+	leaveBeforeTurn(a, "3300ms")
 
 	server.answerMarker()
 
