@@ -1,7 +1,8 @@
-// Package engine leases permits of semaphores to the clients of one replica, and agrees with the other replicas.
+// Package engine is for those who build or change a permitd server; to take permits, use package server/client.
+// It leases permits of semaphores to the clients of one server, and agrees with the other servers.
 //
-// The rules are in package semaphore, the replication in package quorum. This package connects them. One replica is the
-// leader: it has the State and decides. Every replica tracks the requests of its own clients, and forwards them to the
+// The rules are in package semaphore, the replication in package quorum. This package connects them. One server is the
+// leader: it has the State and decides. Every server tracks the requests of its own clients, and forwards them to the
 // leader as commands. An acquire goes this way:
 //
 //	Engine.Ask                  makes a Request

@@ -1,4 +1,5 @@
-// Package quorum keeps a state on several nodes, so that it outlives the loss of fewer than half of them. One replica
+// Package quorum is for those who change permitd's replication, or add a kind of node. It keeps a state on several
+// nodes, so that the state outlives the loss of fewer than half of them. Each server has a [Replica], and one of them
 // leads and writes.
 //
 // Elections and replication follow Raft; recovery does not, because the nodes are passive and may lose their data.

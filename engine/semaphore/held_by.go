@@ -14,7 +14,7 @@ type HeldBy struct {
 	Principal string `json:"principal,omitempty"`
 	// Age is the time from the grant to the refusal.
 	Age time.Duration `json:"age"`
-	// Uncollected is Lease.Uncollected. A leader before 0.17 does not set it.
+	// Uncollected is Lease.Uncollected.
 	Uncollected bool `json:"uncollected,omitempty"`
 }
 

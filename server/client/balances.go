@@ -62,17 +62,13 @@ type ToppedUp struct {
 
 // TopUp raises a quota until its period ends, or adds to a rate up to its burst. It is sent only once. Unless the error
 // is a *Problem with a Status below 500, the amount may have been added, so repeat the call only if it has a Key.
-//
-// A server or a leader before 0.11 answers with the kind not_found. A leader of 0.11 refuses a Key or a Reason with the
-// status 400, and names it in Problem.Field.
 func (c *Client) TopUp(ctx context.Context, semaphore string, t TopUp) (ToppedUp, error) {
 	return doJSON[ToppedUp](ctx, c, http.MethodPost, resourcePath("semaphores", semaphore, "/topup", nil), nil, t)
 }
 
 // Balances yields the balances of the tenants of a semaphore, sorted by name. A tenant has a balance from its first
 // request until its budgets are full again. If share is not empty, Balances yields only that tenant, even if it has
-// spent nothing. A tenant without budgets of its own is never yielded. The sequence ends after an error. A server or a
-// leader before 0.7 answers with a *Problem of the kind not_found.
+// spent nothing. A tenant without budgets of its own is never yielded. The sequence ends after an error.
 func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
 	if share != "" {
@@ -84,7 +80,7 @@ func (c *Client) Balances(ctx context.Context, semaphore, share string) iter.Seq
 
 // TemplateBalances yields the balances of a template's semaphores, sorted by name. It leaves out those whose budgets
 // are full, and those that the token does not cover. The sequence ends after an error, such as a *Problem of the kind
-// unknown_template. A server or a leader before 0.8 answers with the kind not_found.
+// unknown_template.
 func (c *Client) TemplateBalances(ctx context.Context, pattern string) iter.Seq2[ShareBalance, error] {
 	query := url.Values{}
 	to, _, _ := strings.Cut(resourcePath("templates", pattern, "/balances", query), "?") // pages adds the query.

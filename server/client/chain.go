@@ -10,8 +10,7 @@ import (
 const chainName = "builtin:chain"
 
 // Chain returns a Definition.Policy that asks up to 8 policies in order. Each gets the request as those before have
-// left it, and the first refusal ends the list. A list of one is that binding itself. A server before release 0.16
-// refuses a list of several.
+// left it, and the first refusal ends the list. A list of one is that binding itself.
 func Chain(steps ...Binding) *Binding {
 	if len(steps) == 1 && steps[0].Name != "" {
 		return new(steps[0])

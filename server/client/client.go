@@ -75,8 +75,17 @@ type Config struct {
 	CAFile string
 }
 
-// Client talks to the servers of one cluster. All its leases share one connection, on which a server allows up to
-// 200,000 leases. It is safe for concurrent use.
+// Client talks to the servers of one cluster. Most programs need only three of its methods:
+//
+//   - [Client.Acquire] waits for permits, and returns a [Lease] that is renewed until you release it.
+//   - [Client.Consume] counts one call against a rate, and leaves nothing to release.
+//   - [Client.Close] releases all leases, and disconnects.
+//
+// Most other methods are for operators, who define semaphores, inspect them and step in. The repository's file
+// deploy/upgrade/README.md has a table of what servers of older releases lack.
+//
+// All leases of a Client share one connection, on which a server allows up to 200,000 leases. A Client is safe for
+// concurrent use.
 type Client struct {
 	servers servers
 	http    *http.Client

@@ -79,10 +79,9 @@ func (p *Problem) Trial() *Trial { return cmp.Or(p.notes, &notes{}).Trial }
 type Refill struct {
 	// Budget selects only the budgets with this name.
 	Budget string `json:"budget,omitempty"`
-	// Share selects only the budgets of this share.
+	// Share selects only the budgets of this tenant.
 	Share string `json:"share,omitempty"`
-	// Common selects only the common budgets, and none of any share. It cannot be combined with Share. A server before
-	// 0.6 refuses it.
+	// Common selects only the common budgets, and none of any tenant. It cannot be combined with Share.
 	Common bool `json:"common,omitempty"`
 }
 
@@ -241,8 +240,7 @@ type PauseChange struct {
 }
 
 // PauseAll pauses a template, the templates wholly within its pattern, and the matching semaphores that would still
-// grant. What is paused already keeps its reason. It is safe to repeat. A server or a leader before 0.12 answers with
-// a *Problem of the kind not_found.
+// grant. What is paused already keeps its reason. It is safe to repeat.
 func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
 	return c.freeze(ctx, resourcePath("templates", pattern, "/pause-all", nil), map[string]string{"reason": reason})
 }

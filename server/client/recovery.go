@@ -30,8 +30,7 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 }
 
 // Live is like Health until the server has been ready once. From then on it fails only if the server does not answer or
-// has hung for 30 s, so it suits a supervisor that restarts what fails. With a server before 0.13, it is always like
-// Health.
+// has hung for 30 s, so it suits a supervisor that restarts what fails.
 func (c *Client) Live(ctx context.Context) (Health, error) {
 	var liveness struct {
 		Health

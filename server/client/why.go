@@ -34,7 +34,6 @@ type WhyStep struct {
 	Text string `json:"text"`
 	ID   string `json:"id"`
 	// FirstID stays the same while the request waits, whereas a request that polls gets a new ID with each poll.
-	// Servers send it from 0.6 on.
 	FirstID  string         `json:"first_id,omitempty"`
 	Holder   string         `json:"holder"`
 	WaitedMS int64          `json:"waited_ms"`
@@ -88,8 +87,7 @@ type WhyAction struct {
 }
 
 // Why explains why requests wait. text selects the requests: it is a request's ID, a semaphore's name, or all or part
-// of a holder's name. An empty text asks for the longest waits. It is no error if nothing matches. The server must be
-// 0.5 or newer.
+// of a holder's name. An empty text asks for the longest waits. It is no error if nothing matches.
 func (c *Client) Why(ctx context.Context, text string) (WhyAnswer, error) {
 	return doJSON[WhyAnswer](ctx, c, http.MethodGet, "/v1/why?"+url.Values{"q": {text}}.Encode(), nil, nil)
 }

@@ -33,15 +33,15 @@ export interface Request {
   limit?: number
   /**
    * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
-   * replaces it and keeps the balance. A declaration or a template wins. Servers before 0.20 refuse it.
+   * replaces it and keeps the balance. A declaration or a template wins.
    */
   rate?: string
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
   wait?: Duration
   /**
-   * For callers that poll. After no_permit, the request stays in line this long and can be granted, and the next call with the same key gets
-   * the lease. It needs a key, and is from 1s to 10m and at most the ttl. With a timeout, wait is cut to nine tenths of it. With a server or
-   * leader before 0.16, the client warns and goes on without it. consume refuses it. Default: 0.
+   * For callers that poll. After no_permit, the request stays in the queue this long and can be granted, and the next call with the same key
+   * gets the lease. It needs a key, and is from 1s to 10m and at most the ttl. With a timeout, wait is cut to nine tenths of it.
+   * consume refuses it. Default: 0.
    */
   stay?: Duration
   /**
@@ -82,7 +82,7 @@ export interface Request {
 export interface Waiting {
   /** Requests before it. With share_by, only those of its tenant count. */
   ahead?: number
-  /** The earlier requests of all tenants. Missing if the server or its leader runs a release before 0.8. */
+  /** The earlier requests of all tenants. Missing if the server does not report it. */
   aheadTotal?: number
   /** Milliseconds that it may take, if leases are held as long as lately. Missing if that is not known. */
   expected?: number
@@ -212,7 +212,7 @@ export class Permitd implements AsyncDisposable {
   holding<T>(semaphore: string, work: (lease: Lease) => T): Promise<Awaited<T>>
   /**
    * Charges the budgets of a semaphore and holds nothing: a rate limit in one call. It fails as acquire does, but wait is 0 by default.
-   * If the connection breaks, a call without key and wait may be charged twice. Needs servers of release 0.4.
+   * If the connection breaks, a call without key and wait may be charged twice.
    */
   consume(semaphore: string, request?: Omit<Request, "releaseOnDisconnect">): Promise<Consumed>
   /**

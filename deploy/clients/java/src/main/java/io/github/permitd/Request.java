@@ -54,8 +54,8 @@ public final class Request {
     /**
      * Keeps the request in the queue this long after no_permit, for callers that poll. It can be granted meanwhile, and
      * the next call with the same {@link #key} gets the lease. The stay needs a key, and is from 1 s to 10 minutes and
-     * at most the TTL. With a {@link #timeout}, the wait is cut to nine tenths of it. With a server or leader before
-     * 0.16, the client logs a warning and goes on without it. A consume refuses it. Default: zero.
+     * at most the TTL. With a {@link #timeout}, the wait is cut to nine tenths of it. A consume refuses it.
+     * Default: zero.
      *
      * @throws IllegalArgumentException if stay is negative
      */
@@ -100,7 +100,7 @@ public final class Request {
 
     /**
      * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
-     * replaces it and keeps the balance. A declaration or a template wins. Servers before 0.20 refuse it.
+     * replaces it and keeps the balance. A declaration or a template wins.
      */
     public Request rate(String rate) {
         return with("rate", rate);

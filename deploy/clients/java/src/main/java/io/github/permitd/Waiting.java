@@ -25,8 +25,7 @@ public final class Waiting {
     }
 
     /**
-     * Returns the number of earlier requests of all tenants. It is empty if the server or its leader runs a release
-     * before 0.8.
+     * Returns the number of earlier requests of all tenants. It is empty if the server does not report it.
      */
     public OptionalInt aheadTotal() {
         return message.has("ahead_total") ? OptionalInt.of((int) message.number("ahead_total")) : OptionalInt.empty();
