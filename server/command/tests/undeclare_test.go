@@ -123,3 +123,14 @@ func TestANewTemplateFindsALockBehindManyOtherNames(t *testing.T) {
 	s.expectExit(0, "templates: {r*: {limit: 2}}", "import - --dry-run", want, "and 997 more")
 	s.expectOutput("template put r* 2", want, "and 997 more")
 }
+
+// The limit of 5 is the operator's own, so restoring it would give the callers' lock more holders.
+func TestTheAdviceToHandBackRestoresNoLimitOfAnOperator(t *testing.T) {
+	t.Parallel()
+	s := newShell(t)
+	s.expectOutput("acquire db --limit 1 --ttl 1h")
+	s.expectOutput("resize db 5")
+	s.expectOutput("undeclare db")
+
+	s.expectExit(0, "", "resize db 1", "run `permitd undeclare db`", "!resize db 5")
+}
