@@ -18,9 +18,13 @@ package client
 import "time"
 
 const (
-	// windowCalm is the size of the window outside a spike, and windowMin its smallest size in one.
+	// windowCalm is the size of the window outside a spike.
 	windowCalm = 2048
-	windowMin  = 4
+	// windowMin is its smallest size while no caller leaves before its turn. A busy server reads that many requests of
+	// each connection in turn, so a smaller window would give up this client's share.
+	windowMin = 16
+	// windowMinOverrun is its smallest size once callers do leave.
+	windowMinOverrun = 4
 
 	// markerRef is the ref of a marker.
 	markerRef = "marker"
@@ -58,6 +62,13 @@ type marker struct {
 }
 
 func (w *window) unread() int { return w.sent - w.read }
+
+func (w *window) smallestSize() int {
+	if w.overrun {
+		return windowMinOverrun
+	}
+	return windowMin
+}
 
 // markerDelay returns how much longer than the fastest ping the last marker has taken by now.
 func (w *window) markerDelay(now time.Duration) time.Duration {
@@ -98,7 +109,7 @@ func (ch *channel) handleMarker() {
 	case len(w.unsent) == 0:
 		w.size = windowCalm
 	case w.markerDelay(now) > markerLate:
-		w.size = max(windowMin, min(w.size, w.unread())/2)
+		w.size = max(w.smallestSize(), min(w.size, w.unread())/2)
 	default:
 		w.size += w.size / 2
 	}

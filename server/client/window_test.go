@@ -72,9 +72,14 @@ func TestTheWindowFollowsTheDelayOfItsMarkers(t *testing.T) {
 	s.expectCounts("while the first marker has freed only 16 of 1,024 places", 0, 1)
 	s.answerMarkerAfter(timely)
 	s.expectCounts("after a timely marker", 1536, 1)
-	for _, size := range []int{768, 384, 192, 96, 48, 24, 12, 6, 4, 4} {
+	for _, size := range []int{768, 384, 192, 96, 48, 24, 16, 16} {
 		s.answerMarkerAfter(late)
 		s.expectCounts("after a late marker", size, 1)
+	}
+	s.ch.cancelOrRelease(s.ch.window.unsent[0])
+	for _, size := range []int{16, 8, 4, 4} {
+		s.answerMarkerAfter(late)
+		s.expectCounts("after a late marker, once a caller has left", size, 1)
 	}
 	s.answerMarkerAfter(timely)
 	s.expectCounts("after the next timely marker", 6, 1)
@@ -99,10 +104,10 @@ func TestTheWindowOpensAgainAfterASpike(t *testing.T) {
 	s := newWindowScript(t, 0)
 	s.acquireMany(16)
 	s.now += 301 * time.Millisecond
-	s.acquireMany(8)
+	s.acquireMany(16)
 	s.expectCounts("while the marker is overdue", 16, 1)
 	s.answerMarkerAfter(0)
-	s.expectCounts("after that marker", 8, 1)
+	s.expectCounts("after that marker", 16, 1)
 	s.answerMarkerAfter(0)
 
 	s.acquireMany(1000)

@@ -31,6 +31,8 @@ type dialogue struct {
 	received chan peerMessage
 	// aheadMS is how far the leader's clock has jumped ahead.
 	aheadMS atomic.Int64
+	// firstPingMax is the longest that the client's first ping can have taken. Only beginSpike sets it.
+	firstPingMax time.Duration
 }
 
 type peerMessage struct {

@@ -57,14 +57,14 @@ func beginSpike(t *testing.T, a *actor) (server *dialogue, holder *ask) {
 	holder = a.request("anna", "gpu", request{})
 	server.grant()
 	holder.expect("granted")
-	firstPingMax := time.Since(began)
+	server.firstPingMax = time.Since(began)
 
 	for range markerFrom {
 		a.request("anna", "early", request{})
 		server.expect("acquire")
 	}
 	server.expect("ping")
-	time.Sleep(firstPingMax + 350*time.Millisecond)
+	time.Sleep(server.firstPingMax + 350*time.Millisecond)
 	return server, holder
 }
 
@@ -120,12 +120,13 @@ func waitOf(acquire message) time.Duration {
 	return must(time.ParseDuration(fmt.Sprint(acquire["wait"])))
 }
 
-// The release passes twelve held calls, and the call that timed out sends nothing. The late marker then shrinks the
-// window to half of the unread requests.
+// The release passes the held calls, and the calls that timed out send nothing. The first late marker shrinks the
+// window to 16. By the second, the client has met a caller that left before its turn, so the window halves again.
 func holdCallsBack(t *testing.T, a *actor) {
 	server, holder := beginSpike(t, a)
+	leaveBeforeTurn(a, "100ms")
 	var want []string
-	for i := range 12 {
+	for i := range 30 {
 		want = append(want, fmt.Sprintf("held%02d", i))
 		a.request("anna", want[i], request{Timeout: longTimeout})
 	}
@@ -134,13 +135,16 @@ func holdCallsBack(t *testing.T, a *actor) {
 	server.send(message{"type": "released", "ref": server.expect("release")["ref"]})
 	holder.expect("released")
 
-	server.answerMarker()
-
 	var got []string
-	for range markerFrom / 2 {
-		got = append(got, fmt.Sprint(server.expect("acquire")["semaphore"]))
+	for _, size := range []int{16, 8} {
+		server.answerMarker()
+		for range size {
+			got = append(got, fmt.Sprint(server.expect("acquire")["semaphore"]))
+		}
+		server.expect("ping")
+		time.Sleep(server.firstPingMax + 150*time.Millisecond)
 	}
-	server.expect("ping")
+
 	server.answerMarker()
 	got = append(got, server.nextAcquires(len(want)-len(got))...)
 	if !strings.Contains(t.Name(), "JavaScript") && !strings.Contains(t.Name(), "asyncio") {

@@ -15,9 +15,11 @@ from collections.abc import Callable
 from ._clock import now
 from ._request import Asked
 
-# SIZE_CALM is the size of the window outside a spike, and SIZE_MIN its smallest size in one.
+# SIZE_CALM is the size of the window outside a spike.
 SIZE_CALM = 2048
-SIZE_MIN = 4
+# SIZE_MIN is its smallest size while no caller leaves before its turn, and SIZE_MIN_OVERRUN once callers do.
+SIZE_MIN = 16
+SIZE_MIN_OVERRUN = 4
 # While the window has room, a marker is sent only from MARKER_FROM unread requests on, and only every MARKER_EVERY.
 MARKER_FROM = 16
 MARKER_EVERY = 0.05
@@ -77,7 +79,8 @@ class Window:
         if not self._unsent:
             self._size = SIZE_CALM
         elif self._marker_delay() > MARKER_LATE:
-            self._size = max(SIZE_MIN, min(self._size, self._unread()) // 2)
+            smallest = SIZE_MIN_OVERRUN if self._overrun else SIZE_MIN
+            self._size = max(smallest, min(self._size, self._unread()) // 2)
         else:
             self._size += self._size // 2
         self.note_round_trip(self._marker_sent_at)

@@ -16,9 +16,12 @@ import java.util.Queue;
  * wait here, a late marker shrinks the window, and a timely one grows it.
  */
 final class Window {
-    // These are the size outside a spike, and the smallest size in one.
+    // This is the size outside a spike.
     private static final int CALM_SIZE = 2048;
-    private static final int MIN_SIZE = 4;
+
+    // These are the smallest sizes while no caller leaves before its turn, and once callers do.
+    private static final int MIN_SIZE = 16;
+    private static final int MIN_SIZE_OVERRUN = 4;
 
     // While the window has room, a marker needs this many unread requests, and this long since the last marker.
     private static final int MARKER_FROM = 16;
@@ -109,7 +112,7 @@ final class Window {
         if (unsent.isEmpty()) {
             size = CALM_SIZE;
         } else if (markerDelay() > MARKER_LATE_MS) {
-            size = Math.max(MIN_SIZE, Math.min(size, unread()) / 2);
+            size = Math.max(overrun ? MIN_SIZE_OVERRUN : MIN_SIZE, Math.min(size, unread()) / 2);
         } else {
             size += size / 2;
         }

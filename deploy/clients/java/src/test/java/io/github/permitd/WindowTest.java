@@ -86,11 +86,15 @@ class WindowTest {
     }
 
     @Test
-    void lateMarkersHalveTheWindowDownToFour() {
+    void lateMarkersHalveTheWindowDownToFourOnceACallerHasLeft() {
         beginSpike();
+        submit(20);
+        call("left").left = true;
         submit(100);
 
-        assertEquals(8, sentAfterMarker(0));
+        assertEquals(16, sentAfterMarker(0));
+        assertEquals(16, sentAfterMarker(101));
+        assertEquals(8, sentAfterMarker(101));
         assertEquals(4, sentAfterMarker(101));
         assertEquals(4, sentAfterMarker(101));
     }
@@ -98,7 +102,7 @@ class WindowTest {
     @Test
     void theWindowIsWholeAgainOnceNoCallWaits() {
         beginSpike();
-        submit(8);
+        submit(16);
         window.markerAnswered();
         sentAfterMarker(200);
         sent.clear();
@@ -131,9 +135,10 @@ class WindowTest {
         markers = 0;
 
         window.clear();
-        submit(9);
+        submit(17);
 
-        assertEquals(List.of("0", "1", "2", "3", "4", "5", "6", "7"), sent);
+        assertEquals(16, sent.size());
+        assertEquals("0", sent.get(0));
         assertEquals(1, markers);
         assertEquals(1, sentAfterMarker(5000));
     }
