@@ -126,7 +126,6 @@ func TestANewTemplateFindsALockBehindManyOtherNames(t *testing.T) {
 
 // The limit of 5 is the operator's own, so restoring it would give the callers' lock more holders.
 func TestTheAdviceToHandBackRestoresNoLimitOfAnOperator(t *testing.T) {
-	t.Parallel()
 	s := newShell(t)
 	s.expectOutput("acquire db --limit 1 --ttl 1h")
 	s.expectOutput("resize db 5")
