@@ -31,7 +31,7 @@ func TestASemaphoreDeniesEverybodyByTheConditionOfTheAlert(t *testing.T) {
 		"a cancelled request":    {[]string{denied, denied, denied, "cancelled"}, true},
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
-			m := meter{Monitor: New(Config{LeaseLog: &LeaseLog{}})}
+			m := New(Config{LeaseLog: &LeaseLog{}}).Meter().(meter)
 			var d Denials
 			for _, step := range test.steps {
 				if pause, err := time.ParseDuration(step); err == nil {

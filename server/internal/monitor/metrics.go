@@ -198,7 +198,9 @@ func (m *Monitor) Attach(ctx context.Context, sources Sources) {
 }
 
 // Meter returns what the engine reports to.
-func (m *Monitor) Meter() engine.Meter { return meter{Monitor: m} }
+func (m *Monitor) Meter() engine.Meter {
+	return meter{Monitor: m, isTransient: func(string) bool { return false }}
+}
 
 // ServeHTTP answers a scrape.
 func (m *Monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.handler.ServeHTTP(w, r) }
@@ -234,7 +236,7 @@ type meter struct {
 	*Monitor
 	// template is the template of the semaphores that this meter counts, or "" if they have none.
 	template string
-	// isTransient is set in the meter that a leader uses for semaphores without a template.
+	// isTransient reports whether a semaphore has its rate from callers. The meter of a template has none.
 	isTransient func(semaphore string) bool
 }
 
