@@ -65,7 +65,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"get llm", 0, "balance      tokens=40\nshare        acme: 1 of 2 in use, 0 waiting\n"},
 		{"edit llm", 64, "nothing to change"},
 		{"edit llm +1 --backoff-max 1h --share-override acme=", 0, "llm\t6\t"},
-		{"get llm", 0, "share_max    1\nbudget       tokens=1/24h,burst=100\nbackoff_max  1h\n"},
+		{"get llm", 0, "share_max    1\nbudget       tokens=1/24h,burst=100\nburst        tokens=100\nbackoff_max  1h\n"},
 		{"release LEASE --used tokens=10 --backoff 1h", 0, ""},
 		{"get llm", 0, "balance      tokens=90\n"},
 		{"ls llm", 0, "\tbackoff for "},
@@ -86,7 +86,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 			"get api", 0,
 			"quota        m=1000000000/month,zone=Asia/Tokyo,counts=t\n" +
 				"budget       t=1/24h,burst=2000,debt_max=1000000\n" +
-				"share_budget *:t=9000/1m\n",
+				"burst        t=2000\nshare_budget *:t=9000/1m\n",
 		},
 		{"consume api --cost t=1500 --json", 0, "999998500"},
 		{"consume api --cost t=1500", 75, `api has too little left in its budget "t"`},

@@ -62,6 +62,7 @@ shadow p
   config attribute tier
   config \* 2
   on_fault deny
+defined_by an operator
 changed `)
 	expect(shown("policy", "bind", "db", "p", "--version", second, "--config", "attribute tier\r\n* 2\n"),
 		`(?s)^policy p
