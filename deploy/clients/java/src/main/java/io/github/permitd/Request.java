@@ -54,8 +54,8 @@ public final class Request {
     /**
      * Keeps the request in the queue this long after no_permit, for callers that poll. It can be granted meanwhile, and
      * the next call with the same {@link #key} gets the lease. The stay needs a key, and is from 1 s to 10 minutes and
-     * at most the TTL. With a {@link #timeout}, the wait is cut to nine tenths of it. A consume refuses it.
-     * Default: zero.
+     * at most the TTL. With a {@link #timeout}, the wait is cut to nine tenths of it. A consume refuses it. Default:
+     * zero.
      *
      * @throws IllegalArgumentException if stay is negative
      */
