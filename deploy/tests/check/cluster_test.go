@@ -199,9 +199,10 @@ func (c *cluster) testMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range names.FindAllString(strings.Join(asked, " "), -1) {
-			// This cluster has no proxy, certificate or watched file. Their own tests check those metrics.
+			// This cluster has no proxy, certificate or watched file, and no user with 50,000 names. Their own tests
+			// check those metrics.
 			elsewhere := strings.HasPrefix(name, "permitd_proxy_") || strings.HasPrefix(name, "permitd_certificate_") ||
-				name == "permitd_file_unusable"
+				name == "permitd_file_unusable" || name == "permitd_quota_rate_room_used_ratio"
 			if !slices.Contains(known.Data, name) && !elsewhere {
 				missing = append(missing, name)
 			}

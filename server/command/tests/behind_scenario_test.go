@@ -94,6 +94,10 @@ func (s *proxyScenario) manageDefinitions() {
 	s.find("HTTP/1.1 200", "curl -X PATCH -H If-Match:$etag -d description=first $url/v1/semaphores/ci%2Flinux")
 	s.find("HTTP/1.1 412", "curl -X PATCH -H If-Match:$etag -d description=second $url/v1/semaphores/ci%2Flinux")
 
+	s.runAndRecord(0, "create ci/mac 1")
+	s.runAndRecord(0, "undeclare ci/mac")
+	s.runAndRecord(0, "delete ci/mac --yes")
+
 	s.runAndRecord(0, "template put api/* --rate 1/24h")
 	s.runAndRecord(0, "template edit api/* --rate 2/24h")
 	s.runAndRecord(0, "template refill api/*")
