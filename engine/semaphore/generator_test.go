@@ -503,7 +503,10 @@ func (g *generator) undeclare() {
 	}
 	g.drainEvents()
 	g.inspectBook(b)
-	g.put(b.name, g.drawDefinition(b.name, false /* quick */)) // The books do not know when a rate is forgotten.
+	// The books do not know when a rate is forgotten, so the name must be declared again. An old storage format may
+	// refuse the drawn definition, but not the first one.
+	g.put(b.name, declared)
+	g.put(b.name, g.drawDefinition(b.name, false /* quick */))
 }
 
 // The end of a run.
