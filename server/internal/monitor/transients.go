@@ -24,7 +24,8 @@ type transients struct {
 	labelledAt map[string]time.Time
 }
 
-// hasCallersRate is semaphore.State.IsTransient for a semaphore that exists.
+// hasCallersRate reports whether a semaphore has a budget, but neither a declaration nor a template. Unlike
+// semaphore.State.IsTransient, that includes a name that waits to be adopted.
 func hasCallersRate(s *engine.Semaphore) bool {
 	return !s.Declared && s.Template == "" && s.Definition.HasBudgets()
 }
