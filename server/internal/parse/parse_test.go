@@ -251,3 +251,12 @@ func TestOnlyTheCommaBeforeAnOptionCutsARate(t *testing.T) {
 		}
 	}
 }
+
+// If CutOption read the rest of the text again at each comma, this test would take hours instead of milliseconds.
+func TestAHugeRateIsCutInOnePass(t *testing.T) {
+	const count = 4 << 20
+	text := strings.Repeat("1,", count) + "1" + strings.Repeat(" ", count)
+	if value, _, found := CutOption(text); found {
+		t.Errorf("got a cut after %d bytes, want none, because each comma is within the amount", len(value))
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 )
 
 var (
@@ -99,7 +100,7 @@ func CutOption(text string) (value, options string, found bool) {
 			continue
 		}
 		value, options = text[:i], text[i+1:]
-		beginsWithDigit := strings.IndexAny(strings.TrimSpace(options), "0123456789") == 0
+		beginsWithDigit := strings.IndexAny(strings.TrimLeftFunc(options, unicode.IsSpace), "0123456789") == 0
 		endsLastRate := 0 <= lastSlash && lastSlash < i
 		if !beginsWithDigit || endsLastRate {
 			return value, options, true
