@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 class WindowTest {
@@ -137,8 +138,7 @@ class WindowTest {
         window.clear();
         submit(17);
 
-        assertEquals(16, sent.size());
-        assertEquals("0", sent.get(0));
+        assertEquals(IntStream.range(0, 16).mapToObj(String::valueOf).toList(), sent);
         assertEquals(1, markers);
         assertEquals(1, sentAfterMarker(5000));
     }
