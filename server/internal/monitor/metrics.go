@@ -236,7 +236,7 @@ type meter struct {
 	*Monitor
 	// template is the template of the semaphores that this meter counts, or "" if they have none.
 	template string
-	// isTransient reports whether a semaphore has its rate from callers. The meter of a template has none.
+	// isTransient reports whether a semaphore has its rate from callers. It is nil in the meter of a template.
 	isTransient func(semaphore string) bool
 }
 
