@@ -68,14 +68,16 @@ func TestSimulationOfAdoption(t *testing.T) {
 			m.ask, m.ask, m.ask, m.ask, m.releaseOne, m.releaseOne, m.cancelOne, m.drain, m.wait,
 			m.declare, m.undeclare, m.undeclare, m.toggleTemplate, m.changeLeader,
 		}
-		for range 1500 {
+		// About one seed in 50 needs more than stepsMin steps to reach every outcome.
+		const stepsMin, stepsMax = 1500, 15_000
+		outcomes := []string{"adopted by a request", "adopted by a waiter", "kept", "refused", "rolled back"}
+		isUnseen := func(outcome string) bool { return m.seen[outcome] == 0 }
+		for step := 0; step < stepsMin || slices.ContainsFunc(outcomes, isUnseen); step++ {
+			if step == stepsMax {
+				t.Fatalf("got %v after %d steps, want each of %q", m.seen, step, outcomes)
+			}
 			pick(random, steps...)()
 			m.compare()
-		}
-		for _, what := range []string{"adopted by a request", "adopted by a waiter", "kept", "refused", "rolled back"} {
-			if m.seen[what] == 0 {
-				t.Errorf("got no name that was %s, want some; saw %v", what, m.seen)
-			}
 		}
 	})
 }
