@@ -2,6 +2,7 @@ package engine
 
 import (
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -38,6 +39,49 @@ func TestTheGuardOfADeleteSeesALeaseThatIsGrantedInTheSameRound(t *testing.T) {
 			t.Errorf("got %v, want the guard's error", err)
 		}
 	})
+}
+
+// Callers that share a key take a lease from each other, by acquires and by attaches. In whatever order these reach one
+// round of the leader, the last caller must hold the lease. If all were told that it has moved, nobody would release it.
+func TestTheLastOfSeveralTakeoversInOneRoundHoldsTheLease(t *testing.T) {
+	for _, order := range []string{
+		"acquire acquire", "acquire attach", "attach acquire", "attach attach",
+		"acquire acquire attach", "acquire attach acquire", "acquire attach attach",
+		"attach acquire acquire", "attach acquire attach", "attach attach acquire",
+	} {
+		t.Run(order, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				e := open(t, Config{})
+				request := mutexRequest("db", noWait)
+				request.Key = "job"
+				callers := []client{requestLease(e, request, autoRenewed)}
+				lease := callers[0].awaitGrant(t)
+				leaderOf(e).push(inboxItem{step: func(time.Duration) { time.Sleep(time.Millisecond) }}) // This blocks the loop.
+				synctest.Wait()
+
+				for command := range strings.FieldsSeq(order) {
+					if command == "attach" {
+						callers = append(callers, attachAs(e, lease.Secret, Call{}))
+					} else {
+						callers = append(callers, requestLease(e, request, autoRenewed))
+					}
+				}
+				time.Sleep(time.Second)
+
+				last := len(callers) - 1
+				for i, earlier := range callers[:last] {
+					if event := earlier.lastEvent(); event.Lost != semaphore.EndMoved {
+						t.Errorf("caller %d: got %+v, want the lease moved", i, event)
+					}
+				}
+				if event := callers[last].lastEvent(); event.Granted == nil {
+					t.Errorf("the last caller: got %+v, want the lease", event)
+				}
+				callers[last].Cancel()
+				assertFree(t, e, "db")
+			})
+		})
+	}
 }
 
 // A follower dies while the policy of its request runs. Nobody would release that request's permit.

@@ -279,9 +279,16 @@ type Change struct{ Key, Value string }
 // Take returns the records that have changed since the last Take, and the events in their order. Both slices are valid
 // until the next call of State.
 func (s *State) Take() (changes []Change, events []Event) {
-	events = s.events
-	s.events = s.events[:0]
+	events = s.TakeEvents()
 	return s.records(), events
+}
+
+// TakeEvents returns the events since the last Take or TakeEvents, and leaves the changes for Take. The slice is valid
+// until the next call of State.
+func (s *State) TakeEvents() []Event {
+	events := s.events
+	s.events = s.events[:0]
+	return events
 }
 
 // Batch returns the sequence number of the batch of changes that Take returned last. The first batch is number 1.
