@@ -21,7 +21,7 @@ import (
 // A Release is the full hash of a released commit.
 type Release string
 
-// These are the releases 0.1 to 0.20. Up to 0.6, release 0.N has storage format N. Later releases have format 6.
+// These are the releases 0.1 to 0.21. Up to 0.6, release 0.N has storage format N. Later releases have format 6.
 const (
 	V01 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
 	V02 Release = "4e410f4223076823166ae50eefed56030075486b"
@@ -43,14 +43,15 @@ const (
 	V18 Release = "7def2913df5f674c2f342e113e4c25f7ca514db4"
 	V19 Release = "35e561c2086491217e2fdc64ae0ebe68399ece19"
 	V20 Release = "472c08eab533e6a3b310147f1e015b28a054303f"
+	V21 Release = "bfd1a4845440817104d76eb9747e4d1aa3eb49af"
 )
 
 // Last is the newest release.
-const Last = V20
+const Last = V21
 
 // All lists the releases, oldest first.
 var All = []Release{
-	V01, V02, V03, V04, V05, V06, V07, V08, V09, V10, V11, V12, V13, V14, V15, V16, V17, V18, V19, V20,
+	V01, V02, V03, V04, V05, V06, V07, V08, V09, V10, V11, V12, V13, V14, V15, V16, V17, V18, V19, V20, V21,
 }
 
 // Since reports whether r is at least as new as first.
@@ -122,9 +123,10 @@ func (r Release) Source() (string, error) {
 
 // BuildFlag returns a flag that all go commands in the release's source must pass, in order to share Go's build cache.
 // Nobody debugs a release, so it gets no DWARF. The flag also turns inlining off, which saves a third of the build
-// time, except for the releases whose speed the benchmark measures. Those are [Last], and [V13] for the watches.
+// time, except for the releases whose speed the benchmark measures. Those are [Last], [V13] for the watches, and [V20]
+// for the libraries' everyday loads.
 func (r Release) BuildFlag() string {
-	if r == Last || r == V13 {
+	if r == Last || r == V13 || r == V20 {
 		return "-gcflags=./...=-dwarf=false"
 	}
 	return "-gcflags=./...=-dwarf=false -l"
