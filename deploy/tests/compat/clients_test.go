@@ -299,6 +299,11 @@ var commandScripts = map[released.Release][]commandStep{
 		{"run api --limit 2 --rate 5/300d,burst=1 -- echo granted", "granted", 0},
 		{"acquire api --limit 2 --rate 5/300d,burst=1 --wait 0", "requests", 75},
 	},
+	released.V21: {
+		{"get db", "defined_by", 0},
+		{"undeclare db", "", 0},
+		{"run db=2 --limit 2 --wait 0 -- echo granted", "granted", 0},
+	},
 }
 
 // changedByRelease02 has the lines of the script of 0.1 that hold only for its own command line. Since 0.2, health

@@ -136,6 +136,9 @@ func populate(s *server, r released.Release) answers {
 	if r.Since(released.V20) {
 		populateNamedRate(s, a)
 	}
+	if r.Since(released.V21) {
+		populateUndeclared(s, a)
+	}
 	if r.Since(released.V04) {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
@@ -299,6 +302,22 @@ func verifyNamedRate(s *server) {
 	s.expect(429, "POST "+name+"/consume", "rate=2/366d&limit=4").has(s.t, "budgets.requests.quota=2")
 }
 
+// populateUndeclared stores what release 0.21 added: a name that was handed back to its callers while it had a holder.
+func populateUndeclared(s *server, a answers) {
+	const name = semaphores + "undeclared"
+	s.expect(201, "PUT "+name, "limit=1")
+	s.expect(200, "POST "+name+"/acquire", "ttl=0")
+	a["undeclared"] = s.expect(200, "POST "+name+"/undeclare", "")
+}
+
+// verifyUndeclared checks that the name still has its holder, and that no caller owns it. If a caller did, a request
+// with another limit would get limit_mismatch.
+func verifyUndeclared(s *server) {
+	const name = semaphores + "undeclared"
+	s.expect(200, "GET "+name, "").has(s.t, "declared=false", "definition.limit=1")
+	s.expect(423, "POST "+name+"/acquire", "limit=2&wait=0").has(s.t, "limit=1", "in_use=1")
+}
+
 // verify checks that a server has all that populate stored, and that the holders can go on.
 func verify(s *server, r released.Release, a answers) {
 	if r.Since(released.V03) {
@@ -324,6 +343,9 @@ func verify(s *server, r released.Release, a answers) {
 	}
 	if r.Since(released.V20) {
 		verifyNamedRate(s)
+	}
+	if r.Since(released.V21) {
+		verifyUndeclared(s)
 	}
 	verifyDefinitions(s, r, a)
 	verifyPolicy(s, a)

@@ -198,6 +198,10 @@ func (v *visitor) useLaterAdditions(r released.Release) {
 		populateNamedRate(v.server, v.seen)
 		v.rest(200, "GET "+semaphores+"named-rate", "")
 	}
+	if r.Since(released.V21) {
+		populateUndeclared(v.server, v.seen)
+		v.rest(200, "GET "+semaphores+"undeclared", "")
+	}
 }
 
 func (v *visitor) listMetricsAndRoutes() {
