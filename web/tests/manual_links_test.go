@@ -21,8 +21,8 @@ type releasedHeading struct{ old, now string }
 func releasedHeadings(t *testing.T) (headings []releasedHeading) {
 	t.Helper()
 	var lists []byte
-	for _, release := range []string{"0.10", "0.11", "0.12", "0.13", "0.14", "0.15", "0.16", "0.17", "0.18", "0.19", "0.20"} {
-		lists = append(lists, readPage(t, "../testdata/headings-"+release+".txt")...)
+	for minor := 10; minor <= 21; minor++ {
+		lists = append(lists, readPage(t, fmt.Sprintf("../testdata/headings-0.%d.txt", minor))...)
 	}
 	for line := range strings.Lines(string(lists)) {
 		if links := strings.Fields(line); len(links) > 0 && links[0] != "#" {
