@@ -50,7 +50,8 @@ func Handler() http.Handler {
 	for _, name := range assets {
 		urlPath := strings.TrimPrefix(name, "static/")
 		mux.Handle("GET /"+urlPath, fileHandler(name, read(name), ""))
-		isConsoleScript := strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js")
+		isConsoleScript := strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js") &&
+			name != "static/limiter.js" // That module is for web servers.
 		if strings.HasSuffix(name, ".mjs") || isConsoleScript {
 			fmt.Fprintf(&preloadLinks, "<link rel=\"modulepreload\" href=%q>\n", urlPath)
 		}

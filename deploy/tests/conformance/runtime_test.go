@@ -87,6 +87,7 @@ var npmProject = map[string]string{
 	"package.json": `{"type": "module"}`,
 	"use.ts": `
 		import {ErrorKind, Permitd, type Problem} from "permitd"
+		import {Limiter, Refused} from "permitd/limiter"
 		const busy: "no_permit" = ErrorKind.NO_PERMIT
 		export const retry = (p: Problem): [number?, string?] => p.kind === busy ? [p.retry_after_ms, p.place] : []
 		await using permits = new Permitd()
@@ -94,13 +95,29 @@ var npmProject = map[string]string{
 			onWaiting: ({cause}) => console.log(cause)})
 		lease.settle({tokens: 2})
 		const slot: number = await permits.holding("cpu", {limit: 1}, async ({slots}) => slots[0])
-		console.log(lease.slots[slot], lease.slotNames.length)`,
+		const searches = new Limiter(permits, "search", {rate: "1/h"})
+		searches.middleware(req => req.user.id, {wait: "1s"})
+		// @ts-expect-error: A call cannot override the concurrency.
+		export const wrong = () => searches.admit("anna", {concurrency: 2})
+		await searches.admit("anna")
+		const status = await searches.admit("anna").catch(error => error instanceof Refused && error.status)
+		console.log(lease.slots[slot], lease.slotNames.length, status)`,
 	"use.test.cjs": `
 		const {Permitd, Problem} = require("permitd")
+		const {Limiter, Refused} = require("permitd/limiter")
 		test("one at a time", async () => {
 			const permits = new Permitd()
 			await permits.acquire("gpu", {limit: 1})
 			await expect(permits.acquire("gpu", {wait: 0})).rejects.toThrow(Problem)
+			await permits.close()
+		}, 60_000)
+		test("one search an hour, also with fake timers", async () => {
+			const permits = new Permitd()
+			const searches = new Limiter(permits, "search", {rate: "1/h"})
+			await searches.admit("ben")
+			jest.useFakeTimers()
+			await expect(searches.admit("ben")).rejects.toThrow(Refused)
+			jest.useRealTimers()
 			await permits.close()
 		}, 60_000)`,
 }
@@ -122,7 +139,10 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 	for _, file := range must(os.ReadDir(filepath.Join(dir, "node_modules/permitd"))) {
 		files = append(files, file.Name())
 	}
-	wantFiles := []string{"README.md", "package.json", "permitd.cjs", "permitd.d.ts", "permitd.js"}
+	wantFiles := []string{
+		"README.md", "limiter.cjs", "limiter.d.ts", "limiter.js", "package.json",
+		"permitd.cjs", "permitd.d.ts", "permitd.js",
+	}
 	if !slices.Equal(files, wantFiles) {
 		t.Errorf("the package has %v, want %v", files, wantFiles)
 	}
@@ -134,8 +154,8 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 	limits := &client.Limits{Budgets: map[string]client.Budget{"tokens": {Rate: "100/1s"}}}
 	must(s.Put(t.Context(), "gpu", client.Definition{Limit: 1, Limits: limits}, 0))
 	env := []string{"PERMITD_URL=" + s.url, "PERMITD_CA=" + ca, "PERMITD_TOKEN=" + token, "TMPDIR=" + t.TempDir()}
-	if said := succeeds(t, dir, env, node, "use.js"); said != "0 0\n" {
-		t.Errorf("use.js printed %q, want %q", said, "0 0\n")
+	if said := succeeds(t, dir, env, node, "use.js"); said != "0 0 429\n" {
+		t.Errorf("use.js printed %q, want %q", said, "0 0 429\n")
 	}
 
 	const jest = "../../clients/.venv/node_modules/.bin/jest"
