@@ -56,6 +56,11 @@ final class Call {
         return isNamed(features) ? Map.of("call", id, "key", key) : Map.of();
     }
 
+    /** Returns the fields by which the server refuses a release after another call has taken the lease over. */
+    Map<String, Object> releaseFields(List<String> features) {
+        return isNamed(features) && features.contains("release_call") ? Map.of("call", id) : Map.of();
+    }
+
     private boolean isNamed(List<String> features) {
         return !id.isEmpty() && features.contains("calls");
     }

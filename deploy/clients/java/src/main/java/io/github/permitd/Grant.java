@@ -400,7 +400,9 @@ final class Grant {
             return;
         }
         int sentKeep = keep;
-        channel.exchanges().send("release", Map.of("lease", secret, "keep", sentKeep), response -> {
+        Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "keep", sentKeep));
+        fields.putAll(call.releaseFields(channel.features()));
+        channel.exchanges().send("release", fields, response -> {
             // If the program has released more since, the response to that later message decides.
             if (sentKeep == keep && state == State.HELD) {
                 keepAnswered(response);
@@ -427,6 +429,7 @@ final class Grant {
             channel.exchanges().cancel(ref, call.cancelFields(channel.features()), response -> {});
         }
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
+        fields.putAll(call.releaseFields(channel.features()));
         boolean settles = channel.features().contains("budgets") && !settlement.isEmpty();
         if (settles) {
             settlement.addTo(fields);
