@@ -5,7 +5,7 @@
         train(gpu=lease.slots[0])
 
 This waits in line. The lease is kept alive until the block ends, through restarts of servers and proxies. AsyncClient does the
-same with asyncio.
+same with asyncio. To limit a web route for each user, see Limiter and AsyncLimiter.
 
 acquire, consume and holding take these options. A duration is a number of seconds, a timedelta, or a text like "90s".
 
@@ -40,26 +40,37 @@ Besides its methods, a lease has these attributes:
 
 from ._client import AsyncClient, AsyncLease, Client, Lease
 from ._constants import ErrorKind, LossReason, WaitCause
+from ._django import DjangoMiddleware
 from ._holding import AsyncHolding, Holding
+from ._limiter import AsyncLimiter, Limiter
+from ._middleware import ASGIMiddleware, WSGIMiddleware, init_flask
 from ._request import Balance, Consumed, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
+from ._response import Refused
 
 __all__ = [
+    "ASGIMiddleware",
     "AsyncClient",
     "AsyncHolding",
     "AsyncLease",
+    "AsyncLimiter",
     "Balance",
     "Client",
     "Consumed",
+    "DjangoMiddleware",
     "ErrorKind",
     "HeldBy",
     "Holding",
     "Lease",
+    "Limiter",
     "LossReason",
     "LostError",
     "NoPermit",
     "Permits",
     "Problem",
+    "Refused",
     "Request",
+    "WSGIMiddleware",
     "WaitCause",
     "Waiting",
+    "init_flask",
 ]
