@@ -1,0 +1,131 @@
+// Package webroutes tests the limiters of the Python and JavaScript libraries in real web frameworks.
+//
+// Each framework has a small application in testdata, which runs in two processes. All scenarios share those, because
+// a framework is slow to start. Each scenario has a permitd server of its own. To add a framework, write its
+// application and add it to frameworks. To add a scenario, add it to scenarios.
+//
+// # The contract of an application
+//
+// An application listens at the address in its command, and logs to its standard output or error. It has two routes.
+// Each takes a JSON object, which is an order:
+//
+//	permitd   The URL of a client. The application keeps one client for each URL.
+//	limiter   The name of a limiter. The application makes that limiter anew for each request.
+//	options   The limiter's options, under their names in Python, such as fail_open. Durations are texts, such as "1s".
+//	call      The options of admit. It may be missing.
+//	user      The user for admit, which can be any JSON value.
+//	handler   What the route does once the request is admitted.
+//	gate      The host:port through which the test controls the handler.
+//	busy_ms   If this is present, the application sets a timer of 50 ms before it calls admit. The timer logs
+//	          "busy LIMITER", and then keeps all code of the process from running for so many milliseconds.
+//
+// POST /close closes and forgets the client for permitd, if there is one, and answers 200.
+//
+// POST /limited limits the request as the manual shows for the framework, and catches no error. Then handler counts:
+//
+//	answer    It answers 200 with the body "ok".
+//	fail      It throws an error.
+//	hold      It connects to the gate, reads until the gate closes, and then answers as above.
+//	stream    It connects to the gate, and answers 200 with a streamed body. Each line from the gate is sent as a piece
+//	          immediately, with its line feed. At the line "fail" it throws an error instead, which cuts the body off.
+//	          The body ends when the gate closes.
+//
+// A handler that the framework cancels must close its connection to the gate.
+package webroutes
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/launch"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// tools is where `make tools` installs the interpreters and the frameworks.
+const tools = "../../clients/.venv/bin/"
+
+// framework is a way to serve an application.
+type framework struct {
+	name string
+	// command starts one process. In its words, ADDRESS stands for the host:port, and PORT for the port of 127.0.0.1.
+	command string
+	// noticesLeaving says that a request leaves the queue when its caller disconnects.
+	noticesLeaving bool
+}
+
+const (
+	uvicorn  = tools + "uvicorn --app-dir testdata --no-access-log --port PORT "
+	gunicorn = tools + "gunicorn --pythonpath testdata --no-control-socket --threads 32 --bind ADDRESS "
+)
+
+var frameworks = []framework{
+	{name: "FastAPI", command: uvicorn + "fastapi_app:app", noticesLeaving: true},
+	{name: "Flask", command: gunicorn + "flask_app:app"},
+	{name: "Django with WSGI", command: gunicorn + "django_app:wsgi"},
+	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
+}
+
+// permitdProgram is the test binary, which stands in for this tree's permitd.
+var permitdProgram string
+
+func TestMain(m *testing.M) {
+	permitdProgram = launch.ActAsPermitd()
+	m.Run()
+}
+
+func TestALimiterGuardsARoute(t *testing.T) {
+	t.Parallel()
+	for _, f := range frameworks {
+		t.Run(f.name, func(t *testing.T) {
+			t.Parallel()
+			apps := f.start(t)
+			for _, s := range scenarios {
+				t.Run(s.name, func(t *testing.T) {
+					if !s.runsAlone {
+						t.Parallel()
+					}
+					s.run(newSite(t, f, apps))
+				})
+			}
+		})
+	}
+}
+
+// application is one process of a framework.
+type application struct {
+	*launch.Process
+	url string
+}
+
+// start starts the two processes of a framework, and waits until they answer.
+func (f framework) start(t *testing.T) (apps [2]application) {
+	for i := range apps {
+		address := testenv.Address(t)
+		_, port, _ := strings.Cut(address, ":")
+		words := strings.Fields(strings.NewReplacer("ADDRESS", address, "PORT", port).Replace(f.command))
+		testenv.Need(t, words[0])
+		cmd := exec.Command(words[0], words[1:]...)
+		cmd.Env = environment()
+		apps[i] = application{launch.Start(t, cmd), "http://" + address}
+		t.Cleanup(func() { apps[i].Stop(syscall.SIGINT) }) // SIGKILL would leave gunicorn's worker behind.
+	}
+	for _, app := range apps {
+		testenv.Await(t, app.url+" answers", func() (any, bool) {
+			response, err := testenv.HTTP.Get(app.url)
+			if err != nil {
+				return err, false
+			}
+			return nil, response.Body.Close() == nil
+		})
+	}
+	return apps
+}
+
+// environment lets Python find this tree's library. Compiled files go into the virtual environment, and not into the
+// checkout. Without them, each process would compile its framework again.
+func environment() []string {
+	return append(os.Environ(), "PYTHONPATH=../../clients/python", "PYTHONPYCACHEPREFIX="+tools+"../pycache")
+}

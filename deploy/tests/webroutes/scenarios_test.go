@@ -1,0 +1,249 @@
+package webroutes
+
+import (
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// scenarios run against each framework.
+var scenarios = []struct {
+	name string
+	run  func(*site)
+	// runsAlone is for a scenario that would disturb the others in the shared processes.
+	runsAlone bool
+}{
+	{name: "two processes share a user's rate", run: shareARate},
+	{name: "each user has a name", run: nameEachUser},
+	{name: "a mistake gives 500", run: answerMistakes},
+	{name: "a stream holds its permit", run: holdDuringAStream},
+	{name: "a caller leaves while it waits", run: leaveWhileWaiting},
+	{name: "a caller leaves while its handler runs", run: leaveDuringTheHandler},
+	{name: "a caller leaves while it reads", run: leaveWhileReading},
+	{name: "an exception releases the permit", run: releaseAfterExceptions},
+	{name: "a lost lease cuts the response off", run: cutOffAfterALoss},
+	{name: "an abusive user leaves room for others", run: serveBesideAnAbuser},
+	{name: "known users keep their concurrency", run: keepTheOldConcurrency},
+	{name: "a limit that does not hold is logged", run: warnOfLiftedLimits},
+	{name: "a full server refuses new users", run: refuseNewUsers},
+	{name: "a killed leader costs no request", run: surviveAKilledLeader},
+	{name: "a refused connection is retried", run: retryARefusedConnection},
+	{name: "an outage gives 503", run: refuseInAnOutage},
+	{name: "an outage passes with fail_open", run: failOpenInAnOutage},
+	{name: "a frozen server is an outage", run: giveUpOnAFrozenServer},
+	{name: "a busy process is no outage", run: keepTheLimitWhileBusy, runsAlone: true},
+}
+
+const (
+	idle    = "0 in use, 0 waiting"
+	running = "1 in use, 0 waiting"
+)
+
+func (s *site) wantHeader(headers http.Header, name, prefix string) {
+	s.Helper()
+	if got := headers.Values(name); len(got) != 1 || !strings.HasPrefix(got[0], prefix) {
+		s.Errorf("got the header %s: %q, want one that begins with %q", name, got, prefix)
+	}
+}
+
+func (s *site) putTemplate(d client.Definition) {
+	s.Helper()
+	_, err := s.operator.PutTemplate(s.Context(), s.limiter+"/*", d, 0)
+	testenv.NoError(s, err)
+}
+
+func shareARate(s *site) {
+	s.options = options{Rate: "2/h"}
+
+	first := s.get(0, "anna").want(http.StatusOK)
+	second := s.get(1, "anna").want(http.StatusOK)
+	refusal := s.get(0, "anna").want(http.StatusTooManyRequests)
+
+	s.wantHeader(first, "RateLimit-Policy", `"requests";q=2;w=3600`)
+	s.wantHeader(first, "RateLimit", `"requests";a=1;r=1;w=`)
+	s.wantHeader(second, "RateLimit", `"requests";a=0;r=0;w=`)
+	s.wantHeader(refusal, "RateLimit-Policy", `"requests";q=2;w=3600`)
+	s.wantHeader(refusal, "RateLimit", `"requests";a=0;r=0;w=`)
+	if got, _ := strconv.Atoi(refusal.Get("Retry-After")); got < 1500 || got > 1800 {
+		s.Errorf("got Retry-After: %q, want nearly the 1800 s of one refill", refusal.Get("Retry-After"))
+	}
+
+	// Another user has a budget of its own, here with the rate and the cost of a paid plan.
+	paid := s.order("ben")
+	paid.Call = options{Rate: "10/h", Cost: map[string]int64{"requests": 3}}
+	s.wantHeader(s.send(1, paid).want(http.StatusOK), "RateLimit", `"requests";a=7;`)
+}
+
+// Even fail_open must not turn a mistake into a request without a limit.
+func answerMistakes(s *site) {
+	s.options = options{FailOpen: true}
+	s.get(0, "a user of a limiter that has no rate and no template").want(http.StatusInternalServerError)
+
+	invalid := s.order("anna")
+	invalid.Call.Rate = "5 per minute"
+	s.send(0, invalid).want(http.StatusInternalServerError)
+}
+
+func holdDuringAStream(s *site) {
+	s.options = options{Concurrency: 2, Rate: "100/h"}
+	download, gate := s.stream(0, "anna")
+	s.stream(1, "anna")
+	s.wantHeader(download.response.Header, "RateLimit", `"requests";a=99;`)
+
+	refusal := s.get(1, "anna").want(http.StatusTooManyRequests)
+	s.wantHeader(refusal, "Retry-After", "")
+	s.get(1, "ben").want(http.StatusOK)
+	gate.write("second")
+	download.wantPiece("second")
+
+	gate.close()
+	download.want(http.StatusOK)
+	s.awaitPermits("anna", running)
+	s.get(1, "anna").want(http.StatusOK)
+}
+
+func leaveWhileWaiting(s *site) {
+	s.options = options{Concurrency: 1, Wait: "10m"}
+	holder, gate := s.hold(0, "anna")
+	leaver := s.get(1, "anna")
+	s.awaitPermits("anna", "1 in use, 1 waiting")
+	patient := s.get(1, "anna")
+	s.awaitPermits("anna", "1 in use, 2 waiting")
+
+	leaver.leave()
+	if s.framework.noticesLeaving {
+		s.awaitPermits("anna", "1 in use, 1 waiting")
+	}
+
+	gate.close()
+	holder.want(http.StatusOK)
+	patient.want(http.StatusOK)
+	s.awaitPermits("anna", idle)
+}
+
+// A user must not get more handlers than its concurrency by disconnecting from each.
+func leaveDuringTheHandler(s *site) {
+	s.options = options{Concurrency: 1, Wait: "500ms"}
+	leaver, gate := s.hold(0, "anna")
+
+	leaver.leave()
+	status := s.get(1, "anna").status()
+	if status != http.StatusTooManyRequests && !gate.hasHandlerEnded(testenv.Patience/10) {
+		s.Errorf("got the status %d while the first handler still runs, want 429", status)
+	}
+
+	gate.close()
+	s.awaitPermits("anna", idle)
+}
+
+func leaveWhileReading(s *site) {
+	s.options = options{Concurrency: 1}
+	download, gate := s.stream(0, "anna")
+	s.awaitPermits("anna", running)
+
+	download.leave()
+
+	testenv.AwaitEqual(s, "the permits", idle, func() string {
+		gate.write("more") // A WSGI server notices a disconnect only when it writes.
+		return s.permits("anna")
+	})
+}
+
+func releaseAfterExceptions(s *site) {
+	s.options = options{Concurrency: 1}
+	failing := s.order("anna")
+	failing.Handler = "fail"
+	s.send(0, failing).want(http.StatusInternalServerError)
+	s.awaitPermits("anna", idle)
+
+	download, gate := s.stream(1, "anna")
+	gate.write("fail")
+	download.awaitCut(func() {})
+	s.awaitPermits("anna", idle)
+}
+
+// A revoked lease keeps its permit until the holder releases it, and a broken one does not.
+func cutOffAfterALoss(s *site) {
+	s.options = options{Concurrency: 1}
+	for process, user := range []string{"revoked", "broken"} {
+		download, gate := s.stream(process, user)
+		end := s.operator.Revoke
+		if user == "broken" {
+			end = s.operator.Break
+		}
+
+		for lease, err := range s.operator.Leases(s.Context(), client.LeaseFilter{Semaphore: s.limiter + "/" + user}) {
+			testenv.NoError(s, err)
+			_, err = end(s.Context(), s.limiter+"/"+user, lease.ID, "a test")
+			testenv.NoError(s, err)
+		}
+
+		download.awaitCut(func() { gate.write("more") })
+		s.awaitPermits(user, idle)
+	}
+}
+
+// The abuser sends more requests than a process has threads. If they waited for the permit, nobody would be served.
+func serveBesideAnAbuser(s *site) {
+	s.options = options{Concurrency: 1}
+	s.hold(0, "abuser")
+
+	var flood []*call
+	for range 48 {
+		flood = append(flood, s.get(0, "abuser"))
+	}
+	s.get(0, "anna").want(http.StatusOK)
+
+	for _, request := range flood {
+		request.want(http.StatusTooManyRequests)
+	}
+	s.awaitPermits("abuser", running)
+}
+
+// The second process has newer code, with a higher concurrency. The test follows the advice of its warning.
+func keepTheOldConcurrency(s *site) {
+	s.options = options{Concurrency: 1, Rate: "100/h"}
+	s.hold(0, "anna")
+
+	s.options.Concurrency = 2
+	s.get(1, "anna").want(http.StatusTooManyRequests)
+	s.get(1, "anna").want(http.StatusTooManyRequests)
+
+	advice := strings.Split(s.awaitWarning(1, "known users keep 1"), "`")[1]
+	command := fmt.Sprintf(`permitd() { '%s' "$@" --url %s; }; %s`, permitdProgram, s.permitd, advice)
+	if output, err := testenv.Command("sh", "-c", command).CombinedOutput(); err != nil {
+		s.Fatalf("%s: %v\n%s", advice, err, output)
+	}
+	s.wantHeader(s.get(1, "anna").want(http.StatusOK), "RateLimit-Policy", `"requests";q=100;w=3600`)
+}
+
+func warnOfLiftedLimits(s *site) {
+	s.putTemplate(client.Definition{Limit: 3})
+
+	s.options = options{Rate: "1/h"}
+	s.get(0, "anna").want(http.StatusOK)
+	s.get(0, "anna").want(http.StatusOK)
+	s.awaitWarning(0, "limits nothing")
+
+	s.options = options{Concurrency: 1}
+	for range 3 {
+		s.hold(1, "ben")
+	}
+	s.awaitWarning(1, "higher limit")
+}
+
+func refuseNewUsers(s *site) {
+	s.startServer("--max-semaphores", "1")
+	s.options = options{Concurrency: 2, FailOpen: true}
+	s.hold(0, "anna")
+
+	s.get(0, "ben").want(http.StatusTooManyRequests)
+	s.get(0, "carl").want(http.StatusTooManyRequests)
+
+	s.get(0, "anna").want(http.StatusOK)
+	s.awaitWarning(0, "refuses new users")
+}
