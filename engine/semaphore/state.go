@@ -123,6 +123,7 @@ type State struct {
 	// replacedRates has the rates that requests have replaced, each with the time at which it is forgotten. It only
 	// serves a warning, and is not stored.
 	replacedRates map[namedRate]time.Duration
+	repeatedKeys  repeatedKeys
 
 	// sequence numbers requests and alarms.
 	sequence int64
