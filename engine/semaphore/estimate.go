@@ -28,6 +28,8 @@ type Estimate struct {
 type holdStats struct {
 	count          int
 	mean, variance float64
+	// total is the sum of all hold times, without weights.
+	total float64
 }
 
 const (
@@ -40,6 +42,7 @@ const (
 
 func (h *holdStats) add(held time.Duration) {
 	h.count++
+	h.total += held.Seconds()
 	alpha := max(holdSmoothing, 1/float64(h.count))
 	off := held.Seconds() - h.mean
 	h.mean += alpha * off

@@ -65,6 +65,8 @@ func NoPermit(r *engine.Refusal) *Problem {
 		RetryAfterMS: r.RetryAfter.Milliseconds(),
 		StayMS:       r.Stay.Milliseconds(),
 		Estimate:     estimateOf(r.Estimate),
+
+		cautiousRetryAfter: r.CautiousRetryAfter,
 	}
 	if h := r.HeldBy; h != nil {
 		p.HeldBy = &HeldBy{ID: h.ID, Holder: h.Holder, Principal: h.Principal, AgeMS: h.Age.Milliseconds()}
@@ -90,6 +92,9 @@ type Busy struct {
 	// semaphore's leases. It is also left out for `consume`, and if no held lease was the cause.
 	HeldBy *HeldBy `json:"held_by,omitempty"`
 	Estimate
+
+	// cautiousRetryAfter is the refusal's CautiousRetryAfter, which only the header Retry-After uses.
+	cautiousRetryAfter time.Duration
 }
 
 // HeldBy is a lease that kept a request from its permits. The detail never names it, because the proxy and many
@@ -210,7 +215,7 @@ func (p *Problem) secondsToWait() int {
 		// The time is known, and an earlier retry is useless, so round up.
 		return int(max(1, (p.RetryAfterMS+999)/1000))
 	case p.Busy != nil:
-		hint = min(max(time.Duration(p.RetryAfterMS)*time.Millisecond, least), most)
+		hint = min(max(time.Duration(p.RetryAfterMS)*time.Millisecond, p.cautiousRetryAfter, least), most)
 	case p.Status != http.StatusTooManyRequests && p.Status != http.StatusServiceUnavailable:
 		return 0
 	}
