@@ -38,7 +38,7 @@ export class Refused extends Error {
 /** Limits each user's requests over time (rate), and how many of them run at once (concurrency). */
 export class Limiter {
   /**
-   * Each user gets the semaphore name/user. The name has at most 180 bytes. The constructor throws for an unknown or
+   * Each user gets the semaphore name/user. The name has at most 182 bytes. The constructor throws for an unknown or
    * invalid option, and if the client has a limiter with the same name and other options.
    */
   constructor(client: Permitd, name: string, options?: LimiterOptions)

@@ -25,9 +25,11 @@ const handlerInterval = 100
 const handlerTimeMax = 30_000
 
 const semaphoreBytesMax = 200
-// A limiter's name leaves room for a slash, a tilde and a hash.
-const limiterBytesMax = 180
 const hashLength = 16
+// A limiter's name leaves room for a slash, a tilde and a hash.
+const limiterBytesMax = semaphoreBytesMax - hashLength - 2
+// The server refuses these characters in a name.
+const unprintable = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\p{Cs}]/gu
 // The limiter remembers at most so many limiters of a client, and the rates of so many users.
 const rememberedMax = 1000
 // headerIntegerMax is the largest integer of a structured field (RFC 9651).
@@ -75,8 +77,8 @@ export class Limiter {
     if (typeof client?.consume !== "function" || typeof name !== "string" || !name) {
       throw new TypeError(`a limiter takes a client and a name, as in new Limiter(permits, "search", {rate: "100/m"})`)
     }
-    if (Buffer.byteLength(name) > limiterBytesMax) {
-      throw new RangeError(`the name of a limiter must have at most ${limiterBytesMax} bytes`)
+    if (Buffer.byteLength(name) > limiterBytesMax || name.search(unprintable) >= 0) {
+      throw new RangeError(`the name of a limiter must be printable, and have at most ${limiterBytesMax} bytes`)
     }
     const {concurrency, failOpen = false, unavailableAfter = unavailableAfterDefault, ...defaults} =
       checkedOptions(options, "a limiter", ["concurrency", "failOpen", "unavailableAfter"])
@@ -244,14 +246,16 @@ export class Limiter {
   #explain(error) {
     if (!(error instanceof Problem)) return error
     if (error.kind === "denied_by_policy") return new Refused(error.status)
+    const isTemporary = error.kind === "no_permit" || error.status === 429 || error.status === 503
     // A mistake must neither look like a limit nor lift one. A framework would answer with the Problem's own status.
-    if (error.kind !== "no_permit" && error.status !== 429) return new Error(error.message, {cause: error})
+    if (!isTemporary) return new Error(error.message, {cause: error})
     if (error.kind === "too_many_semaphores") {
       this.#shared.warnOnce("full", `refuses new users, and needs a template for '${this.#name}/*': ${error.message}`)
     }
-    const retryAfter = String(Math.max(1, seconds(error.retry_after_ms ?? 0)))
-    const headers = {...headersOf(error.budgets, /** @type {any} */ (error.trial)), "Retry-After": retryAfter}
-    return new Refused(error.cause === "recovering" ? 503 : 429, headers)
+    const retryAfter = {"Retry-After": String(Math.max(1, seconds(error.retry_after_ms ?? 0)))}
+    // A 429 would tell the user that it has called too often.
+    if (error.status === 503 || error.cause === "recovering") return new Refused(503, retryAfter)
+    return new Refused(429, {...headersOf(error.budgets, /** @type {any} */ (error.trial)), ...retryAfter})
   }
 
   /**
@@ -614,9 +618,6 @@ const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 /** @type {(ms: number) => Promise<void>} It does not keep the program alive. */
 const sleepInBackground = ms => builtin("node:timers/promises").setTimeout(ms, undefined, {ref: false})
 
-// The server refuses these characters in a name.
-const unprintable = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\p{Cs}]/gu
-
 /**
  * Returns a valid name for any user. Different users get different names, but one IPv6 /64 network is one user.
  * @param {string} limiter
@@ -635,7 +636,7 @@ function semaphoreOf(limiter, user) {
 
   const bytes = Buffer.from(text)
   const hash = builtin("node:crypto").createHash("sha256").update(bytes).digest("hex").slice(0, hashLength)
-  const room = semaphoreBytesMax - Buffer.byteLength(`${limiter}/~${hash}`)
+  const room = limiterBytesMax - Buffer.byteLength(limiter)
   // As a stream, the decoder drops half a character at the end.
   const start = new TextDecoder("utf-8", {ignoreBOM: true}).decode(bytes.subarray(0, room), {stream: true})
   return `${limiter}/${start.replace(unprintable, "")}~${hash}`
