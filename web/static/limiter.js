@@ -30,8 +30,8 @@ const hashLength = 16
 const limiterBytesMax = semaphoreBytesMax - hashLength - 2
 // The server refuses these characters in a name.
 const unprintable = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\p{Cs}]/gu
-// The limiter remembers at most so many limiters of a client, and the rates of so many users.
-const rememberedMax = 1000
+// At most so many limiters of a client are remembered.
+const limitersMax = 1000
 // headerIntegerMax is the largest integer of a structured field (RFC 9651).
 const headerIntegerMax = 999_999_999_999_999
 
@@ -145,7 +145,6 @@ export class Limiter {
     }
     const semaphore = semaphoreOf(this.#name, user)
     const options = {...this.#defaults, ...overrides}
-    if (options.rate) this.#shared.noteRate(semaphore, options.rate, options.rate !== this.#defaults.rate)
     if (!this.#shared.hasOutage) {
       try {
         return this.#accept(await inBatch(() => this.#request(semaphore, options, response)), semaphore, response)
@@ -397,8 +396,6 @@ class SharedState {
   #warnedTopics = new Set()
   /** @type {Map<string, number>} With failOpen, it counts this process's running requests by semaphore. */
   #running = new Map()
-  /** @type {Map<string, {current: string, previous?: string}>} It has the semaphores whose calls override the rate. */
-  #rates = new Map()
 
   /**
    * @param {string} name
@@ -423,7 +420,7 @@ class SharedState {
     if (state.#settings !== settings) {
       throw new Error(`this client has a limiter ${name} with other options; give each limit a name of its own`)
     }
-    if (known.size < rememberedMax) SharedState.#byClient.set(client, known.set(name, state))
+    if (known.size < limitersMax) SharedState.#byClient.set(client, known.set(name, state))
     return state
   }
 
@@ -434,24 +431,6 @@ class SharedState {
   warnOnce(topic, text) {
     if (!this.#warnedTopics.has(topic)) console.warn(`permitd: the limiter ${this.#name} ${text}`)
     this.#warnedTopics.add(topic)
-  }
-
-  /**
-   * Warns if a user's rate changes and then changes back. A new plan does not do that, but two routes with different
-   * rates do, and the higher rate then refills the balance of both.
-   * @param {string} semaphore
-   * @param {string} rate
-   * @param {boolean} isOverride
-   */
-  noteRate(semaphore, rate, isOverride) {
-    const known = this.#rates.get(semaphore)
-    if (known ? rate === known.current : !isOverride) return
-    if (rate === known?.previous) {
-      this.warnOnce("rates", `gets the rates ${rate} and ${known.current} in turns for one user, and each replaces ` +
-        "the other; give each limit a name of its own")
-    }
-    if (this.#rates.size >= rememberedMax) this.#rates.clear()
-    this.#rates.set(semaphore, {current: rate, previous: known?.current})
   }
 
   /**
