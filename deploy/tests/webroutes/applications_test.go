@@ -66,6 +66,8 @@ var frameworks = []framework{
 	{name: "Flask", command: gunicorn + "flask_app:app"},
 	{name: "Django with WSGI", command: gunicorn + "django_app:wsgi"},
 	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
+	{name: "Express", command: tools + "node testdata/express_app.mjs PORT", noticesLeaving: true},
+	{name: "Fastify", command: tools + "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
 }
 
 // permitdProgram is the test binary, which stands in for this tree's permitd.

@@ -1,0 +1,23 @@
+package webroutes
+
+import (
+	"os"
+	"testing"
+
+	"github.com/permitd/permitd/deploy/internal/launch"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, tools+"node")
+	server := launch.NewServer(t)
+	server.Start(permitdProgram, "serve", "--data", ":memory:")
+	server.AwaitReady()
+
+	cmd := testenv.Command(tools+"node", "--test-reporter=spec", "testdata/limiter.test.mjs")
+	cmd.Env = append(os.Environ(), "PERMITD_URL="+server.URL, "DEAD_URL=http://"+testenv.Address(t))
+	if output, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v: %v\n%s", cmd, err, output)
+	}
+}
