@@ -27,7 +27,7 @@ func (e *Engine) ReleaseWith(
 
 // ReleaseCallThen is ReleaseWith without the wait. done is called under locks of the engine: it must not block, nor
 // call the engine. callID names the Call with which the client acquired the lease, and may be empty. If another call
-// with Acquire.ExclusiveKey has taken the lease over, nothing changes and the error is semaphore.ErrMoved.
+// has taken the lease over from it, nothing changes and the error is semaphore.ErrMoved.
 func (e *Engine) ReleaseCallThen(
 	semaphoreName, secret, callID string, keepPermits int, u Usage, done func(Released, error),
 ) {

@@ -97,12 +97,3 @@ func (s *State) raiseFence(r *request) {
 func (s *State) yieldsTo(r *request, a *Acquire) bool {
 	return r.inQueue() && s.keyInUse(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
 }
-
-// checkCall returns ErrMoved if a lease with an exclusive key belongs to another call than the one that attaches or
-// releases it.
-func (r *request) checkCall(c Call) error {
-	if r.exclusion.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID {
-		return &Error{Kind: ErrMoved.Kind, Detail: "another call with the same key has taken the lease over"}
-	}
-	return nil
-}

@@ -594,7 +594,7 @@ func (g *generator) checkNothingIsLeft() {
 	if memory, created := s.Quotas(); len(g.records)+memory.Used+created.Used > 0 || s.Next() != Never {
 		g.Fatalf("left: %q, %+v, %+v, and an alarm at %v", g.records, memory, created, s.Next())
 	}
-	inMaps := len(s.requests) + len(s.keys) + len(s.firstIDs) + len(s.groups) + len(s.subqueues)
+	inMaps := len(s.requests) + len(s.keys) + len(s.calls) + len(s.firstIDs) + len(s.groups) + len(s.subqueues)
 	inTrees := s.leases.Len() + s.revoked.Len() + s.ttls.Len() + s.templates.evictable.Len()
 	if inMaps+inTrees > 0 {
 		g.Fatalf("an index is not empty: %+v", s)

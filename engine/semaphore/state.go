@@ -94,7 +94,9 @@ type State struct {
 	// firstIDs has requests by request.firstID, so that an operator can name a waiter that asks again.
 	firstIDs map[string]*request
 	// keys has the requests that have a key.
-	keys   map[key]*request
+	keys map[key]*request
+	// calls has the requests that have a key and a Call, by the ID of that Call, unless that ID is the key.
+	calls  map[key]*request
 	groups map[groupKey]*group
 	// subqueues has the subqueues by subqueueName, except those of shares, which are part of their share.
 	subqueues map[string]*subqueue
@@ -150,6 +152,7 @@ func New(maxCreated int) *State {
 		requests:  map[string]*request{},
 		firstIDs:  map[string]*request{},
 		keys:      map[key]*request{},
+		calls:     map[key]*request{},
 		format:    storage.NewestFormat,
 		groups:    map[groupKey]*group{},
 		subqueues: map[string]*subqueue{},

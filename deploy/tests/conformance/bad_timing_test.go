@@ -20,7 +20,7 @@ func TestAllClientsSurviveBadTiming(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	runScenarios(t, []scenario{
-		{"tell a call that another call has released its lease", library | timed, reportReleaseByOtherCall},
+		{"keep a lease that a displaced call of the same client releases", library | timed, ignoreDisplacedRelease},
 		{"ping once when messages come from the future", library | timed, pingAtMessagesFromTheFuture},
 		{"keep a connection that came too late for its call", library | timed, keepLateConnection},
 	})
@@ -28,7 +28,7 @@ func TestAllClientsSurviveBadTiming(t *testing.T) {
 
 // Two calls of one client share a key. The first releases after the second has taken the lease over, but before the
 // client has heard of that.
-func reportReleaseByOtherCall(t *testing.T, a *actor) {
+func ignoreDisplacedRelease(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	url, moved := s.delayLossUntilRelease()
 	a.connect("anna", url, "")
@@ -41,14 +41,12 @@ func reportReleaseByOtherCall(t *testing.T, a *actor) {
 	a.order(order{Do: "release", As: first.as})
 
 	first.isLostAs("moved")
-	// A library may report the loss in place of the grant.
-	e, granted := second.wait("granted")
-	if granted {
-		e, _ = second.wait("lost")
+	if *useRelease { // Up to release 0.21, the late release ends the lease.
+		return
 	}
-	if e.Reason != "released" {
-		t.Errorf("the second call got %+v, want a loss with the reason released", e)
-	}
+	second.expect("granted")
+	a.order(order{Do: "release", As: second.as})
+	second.expect("released")
 }
 
 // delayLossUntilRelease starts a proxy. When the server says that a lease has moved, the proxy signals moved, and holds

@@ -126,6 +126,7 @@ var commonScenarios = []scenario{
 	{"supersede nobody with a stalled call that they gave up", timed, giveUpDuringStall},
 	{"do not count as waiting after their wait", timed, leaveNoPlace},
 	{"report a takeover that overtakes their release", library, reportTakeoverDuringRelease},
+	{"report a takeover that they missed while cut off", library, stayDisplacedAfterReconnect},
 	{"report no takeover that may be their own attempt", library, tellTakeoverFromOwnAttempt},
 	{"tell that a grant is over a limit that is only observed", library, readOverLimit},
 }

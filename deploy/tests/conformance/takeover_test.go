@@ -1,10 +1,8 @@
 package conformance
 
-// This file has the scenarios about a lease that moves while its release is on the way.
+// This file has the scenarios about a lease that moves to another call before its holder has heard of that.
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,7 +13,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// The late release also ends the lease of the second caller, so the first must not hear that all went well.
+// The first caller must not hear that all went well, and its late release must not end the lease of the second.
 func reportTakeoverDuringRelease(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	l := s.link(0)
@@ -30,11 +28,31 @@ func reportTakeoverDuringRelease(t *testing.T, a *actor) {
 	l.awaitSent(t, 1, "lost")
 	l.deliver()
 	first.isLostAs("moved")
-	testenv.Receive(t, "the second caller loses the lease", second.Context().Done())
-	cause := context.Cause(second.Context())
-	if lost, ok := errors.AsType[*client.LostError](cause); !ok || lost.Reason != "released" {
-		t.Errorf("the second caller got %v, want a loss with the reason released", cause)
+	if *useRelease { // Up to release 0.21, the late release ends the lease.
+		return
 	}
+	l.awaitSent(t, 1, "refused", "error")
+	if err := second.Release(); err != nil {
+		t.Errorf("the second caller got %v, want to hold the lease until its own release", err)
+	}
+}
+
+// The first caller is cut off while a second one takes its lease over. Nothing could tell that REST caller of a loss.
+func stayDisplacedAfterReconnect(t *testing.T, a *actor) {
+	if *useRelease {
+		t.Skip("up to release 0.21, the first caller gets its lease back")
+	}
+	s := start(t, "--data", ":memory:")
+	l := s.link(0)
+	a.connect("anna", l.url, "")
+	first := a.request("anna", "gpu", request{Limit: 1, Key: "job-1"})
+	first.expect("granted")
+	l.cut()
+
+	must(s.Grant(t.Context(), "gpu", client.Request{Limit: 1, Key: "job-1"}))
+	l.restore()
+
+	first.isLostAs("moved")
 }
 
 // After a reconnect, the lease may also have moved to a stalled attempt of the client itself.

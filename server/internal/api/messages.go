@@ -88,8 +88,7 @@ type (
 	ReleaseMessage struct {
 		Head
 		ReleaseRequest
-		// The id of your call with `exclusive_key`. If another call has taken the lease over, the release is refused
-		// with `lease_moved`.
+		// The id of your call. If another call has taken the lease over, the release is refused with `lease_moved`.
 		Call string `json:"call,omitempty" maxLength:"64"`
 		// True if the work was interrupted, so that another call with the same `key` should do it again. It is ignored
 		// if the lease is revoked, or if its `acquire` had no `call`.

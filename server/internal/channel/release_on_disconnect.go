@@ -24,7 +24,9 @@ import (
 //	a lease          ServerClosed             The same as with ClientSilent.
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
 //	                                          an idempotency key, its position is kept for a while.
-//	pending attach   anything                 The lease is not released, and is free when its TTL ends.
+//	pending attach   ClientClosed             If the attach has a call and a grace, and has taken effect, the lease ends
+//	                                          after that grace. Otherwise the next row applies.
+//	pending attach   anything else            The lease is not released, and is free when its TTL ends.
 //
 // To attach is to take over an existing lease on a new connection. An attach is pending until it is answered.
 //
@@ -63,6 +65,8 @@ const (
 // ReleaseOnDisconnect ends a request by the table above. granted is true if its grant may have reached the client.
 func ReleaseOnDisconnect(request *engine.Request, cause DisconnectCause, granted bool, grace time.Duration) {
 	switch {
+	case !granted && cause == ClientClosed:
+		request.LeaveUntold(grace) // This is Untold, and also starts the grace of a pending attach.
 	case !granted:
 		request.Untold() // The client knows of no grant, so it is safe to take one back.
 	case cause == ClientClosed:

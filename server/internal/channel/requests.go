@@ -99,8 +99,8 @@ func (r *channelRequest) continues(earlier *channelRequest) bool {
 // ownsRelease reports whether a release of r's lease, with the ref releaseRef, comes from r's own caller.
 //
 // Say two calls of one client share a key, and the first releases just as the second takes the lease over. Both have
-// the same lease string, so the release ends the lease, and the second call must get "lost". A release can name its
-// request by the ref "-7" for the request "7". If it names none after such a takeover, "lost" is the safe answer.
+// the same lease string, so a release without a call ends the lease, and the second call must get "lost". A release can
+// name its request by the ref "-7" for the request "7". If it names none after a takeover, "lost" is the safe answer.
 // Released libraries send such refs already, so a new field in place of the ref would not protect them.
 func (r *channelRequest) ownsRelease(releaseRef string) bool {
 	requestRef, namesRequest := strings.CutPrefix(releaseRef, "-")
