@@ -20,6 +20,8 @@ var scenarios = []struct {
 	{name: "two processes share a user's rate", run: shareARate},
 	{name: "each user has a name", run: nameEachUser},
 	{name: "a mistake gives 500", run: answerMistakes},
+	{name: "a policy chooses its status", run: passOnADenial},
+	{name: "a trial sends no headers", run: hideATrial},
 	{name: "a stream holds its permit", run: holdDuringAStream},
 	{name: "a caller leaves while it waits", run: leaveWhileWaiting},
 	{name: "a caller leaves while its handler runs", run: leaveDuringTheHandler},
@@ -86,6 +88,41 @@ func answerMistakes(s *site) {
 	invalid := s.order("anna")
 	invalid.Call.Rate = "5 per minute"
 	s.send(0, invalid).want(http.StatusInternalServerError)
+
+	// The applications have no token.
+	hash := strings.Repeat("ab", 32)
+	tokens := fmt.Sprintf("- {name: other, sha256: %s, scopes: [lease], semaphores: [db]}\n", hash)
+	s.startServer("--tokens", testenv.TempFile(s, tokens))
+	valid := s.order("anna")
+	valid.Call.Rate = "5/m"
+	s.send(1, valid).want(http.StatusInternalServerError)
+}
+
+func passOnADenial(s *site) {
+	s.putTemplate(client.Definition{Limit: 5, Policy: &client.Binding{Name: "builtin:size", Config: "bytes 1000"}})
+	s.options = options{Concurrency: 5, FailOpen: true}
+	upload := s.order("anna")
+
+	upload.Call.Attributes = map[string]string{"bytes": "2000"}
+	s.send(0, upload).want(http.StatusOK)
+
+	upload.Call.Attributes = map[string]string{"bytes": "many"}
+	if got := s.send(0, upload).want(http.StatusForbidden).Get("Retry-After"); got != "" {
+		s.Errorf("got Retry-After: %s, want none, since waiting cannot help", got)
+	}
+}
+
+// Callers that saw the headers of a budget that only observes would slow down for nothing.
+func hideATrial(s *site) {
+	limits := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1/h"}}}
+	s.putTemplate(client.Definition{Limit: 1, Limits: limits, ObserveOnly: true})
+
+	for process, concurrency := range []int{0, 1} {
+		s.options = options{Rate: "1/h", Concurrency: concurrency}
+		if got := s.get(process, "anna").want(http.StatusOK).Get("RateLimit"); got != "" {
+			s.Errorf("with the concurrency %d, got RateLimit: %s, want none", concurrency, got)
+		}
+	}
 }
 
 func holdDuringAStream(s *site) {

@@ -36,12 +36,13 @@ type order struct {
 }
 
 type options struct {
-	Rate             string           `json:"rate,omitempty"`
-	Concurrency      int              `json:"concurrency,omitempty"`
-	Cost             map[string]int64 `json:"cost,omitempty"`
-	Wait             string           `json:"wait,omitempty"`
-	FailOpen         bool             `json:"fail_open,omitempty"`
-	UnavailableAfter string           `json:"unavailable_after,omitempty"`
+	Rate             string            `json:"rate,omitempty"`
+	Concurrency      int               `json:"concurrency,omitempty"`
+	Cost             map[string]int64  `json:"cost,omitempty"`
+	Attributes       map[string]string `json:"attributes,omitempty"`
+	Wait             string            `json:"wait,omitempty"`
+	FailOpen         bool              `json:"fail_open,omitempty"`
+	UnavailableAfter string            `json:"unavailable_after,omitempty"`
 }
 
 // site is a web site in one scenario: two processes of an application, one limiter, and its permitd server.

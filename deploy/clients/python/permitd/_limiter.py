@@ -253,7 +253,6 @@ class _BaseLimiter(Generic[LeaseT]):
         """Returns a new call for what remains of the wait. It has a new key, since the earlier call is cancelled."""
         options = {name: value for name, value in earlier.message.items() if name not in ("semaphore", "key")}
         asked = self._ask(earlier.semaphore, {**options, "wait": earlier.deadline - now(), **changes})
-        asked.task = earlier.task
         asked.blocked_loop = earlier.blocked_loop
         return asked
 
@@ -371,7 +370,6 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
 
         async def admit() -> Admission[AsyncLease]:
             response.unawaited -= 1
-            asked.task = asyncio.current_task()
             return await self._decide(asked, response)
 
         return admit()

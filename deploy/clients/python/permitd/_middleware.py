@@ -24,7 +24,7 @@ class ASGIMiddleware:
 
     It answers Refused and adds the RateLimit headers. It holds a request's permits until the application returns,
     which is after a streamed body and after background tasks. A mounted application needs the middleware too.
-    Add it before CORSMiddleware, so that refusals get those headers. A refused WebSocket is closed."""
+    Add it before CORSMiddleware, so that refusals get those headers. A refused WebSocket handshake gets 403."""
 
     def __init__(self, app: Callable[..., Awaitable[None]]) -> None:
         self.app = app

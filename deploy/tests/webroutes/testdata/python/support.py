@@ -1,0 +1,56 @@
+"""What the cases of this folder have in common. Each has a new server from the fixture permitd_url."""
+
+import asyncio
+import json
+import os
+import time
+import urllib.parse
+import urllib.request
+from collections.abc import Callable
+from typing import Any
+
+PATIENCE = 60
+
+
+def status(semaphore: str) -> dict[str, Any]:
+    url = f"{os.environ['PERMITD_URL']}/v1/semaphores/{urllib.parse.quote(semaphore, safe='')}"
+    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:
+        return json.load(answer)["status"]
+
+
+def in_use(semaphore: str) -> int:
+    return status(semaphore)["in_use"]
+
+
+def await_equal(read: Callable[[], object], want: object) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while (got := read()) != want:
+        assert time.monotonic() < deadline, f"got {got!r} for {PATIENCE} s, want {want!r}"
+        time.sleep(0.005)
+
+
+async def await_equal_async(read: Callable[[], object], want: object) -> None:
+    await asyncio.to_thread(await_equal, read, want)
+
+
+class ASGICall:
+    """Plays the web server for one request, so that a test decides when its body and its disconnect arrive."""
+
+    def __init__(self, app: Any, path: str, *pieces: bytes) -> None:
+        self.inbox: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        for piece in pieces:
+            self.inbox.put_nowait({"type": "http.request", "body": piece, "more_body": True})
+        self.inbox.put_nowait({"type": "http.request"})
+        self.sent: list[dict[str, Any]] = []
+        scope = {"type": "http", "method": "POST", "path": path, "query_string": b"", "headers": []}
+        self.task = asyncio.create_task(app(scope, self.inbox.get, self.send))
+
+    async def send(self, message: dict[str, Any]) -> None:
+        self.sent.append(message)
+
+    def leave(self) -> None:
+        self.inbox.put_nowait({"type": "http.disconnect"})
+
+    async def body(self) -> bytes:
+        await asyncio.wait_for(self.task, PATIENCE)
+        return b"".join(message.get("body", b"") for message in self.sent)

@@ -1,0 +1,40 @@
+"""The blocking client inside an event loop."""
+
+import asyncio
+
+import permitd
+import pytest
+from support import await_equal
+
+
+def wait_in_vain(client, semaphore):
+    """Joins the queue, and returns when the wait is over."""
+    places = []
+    with pytest.raises(permitd.NoPermit):
+        client.acquire(semaphore, wait=0.3, on_waiting=places.append)
+    assert places
+
+
+@pytest.mark.parametrize("kind", [permitd.Client, permitd.AsyncClient])
+def test_a_blocking_call_warns_once_if_its_event_loop_holds_the_permits(permitd_client, caplog, kind):
+    async def main():
+        lease = kind().acquire("gpu", limit=1)
+        if kind is permitd.AsyncClient:
+            lease = await lease
+        for _ in range(2):
+            wait_in_vain(permitd_client, "gpu")
+
+    asyncio.run(main())
+
+    await_equal(lambda: sum("use AsyncClient with `async with`" in text for text in caplog.messages), 1)
+
+
+def test_a_notebook_waits_for_other_holders_without_a_warning(permitd_client, caplog):
+    async def cell():
+        with permitd_client.acquire("db", limit=1):
+            wait_in_vain(permitd_client, "gpu")
+
+    with permitd_client.acquire("gpu", limit=1):
+        asyncio.run(cell())
+
+    assert caplog.messages == []
