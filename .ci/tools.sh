@@ -100,6 +100,8 @@ install_libraries() {
 	sed -n '/^<project>/,/^<\/project>/p' web/docs/java.md >"$scratch/manual/pom.xml"
 	echo 'class EmptyTest { @org.junit.jupiter.api.Test void passes() {} }' >"$scratch/manual/src/test/java/EmptyTest.java"
 	mvn -B -q -f "$scratch/manual" test
+	rm -rf "$venv/spring"
+	mvn -B -q -f web/testdata/projects/spring.xml dependency:copy-dependencies -DoutputDirectory="$venv/spring"
 	if has cargo; then (cd "$scratch" && cargo new -q policy && cd policy && cargo add -q serde_json@1 && cargo fetch -q); fi
 	assemblyscript=$(grep -o 'assemblyscript@[0-9.]*' policies/starter.go)
 	PATH=$venv/bin:$PATH npm exec --yes --package="$assemblyscript" -- asc --version >/dev/null
@@ -130,7 +132,7 @@ versions=$(echo "$python_linters" | cat - .ci/requirements.txt .ci/package-lock.
 if [ "$purpose" != core ] && ! grep -qs "^$versions .*$purpose" "$venv/installed"; then
 	plan install_packages "into deploy/clients/.venv: the Python packages of .ci/requirements.txt, Node, and the packages of .ci/package.json"
 fi
-libraries=$(cksum <deploy/clients/java/pom.xml)
+libraries=$(cat deploy/clients/java/pom.xml web/testdata/projects/spring.xml | cksum)
 if [ "$purpose" = all ] && ! grep -qsx "$libraries" "$venv/libraries"; then
 	plan install_libraries "into ~/.m2: permitd's Java client, and the tests' Java libraries. Into ~/.cargo: the crate serde_json"
 fi

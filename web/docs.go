@@ -41,8 +41,8 @@ var contents = []struct {
 		"api", "api-admin", "hold-streams", "channel", "run-details", "clients", "python-streaming", "java-migration",
 	}},
 	{"Guides", []string{
-		"scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy", "forward-auth",
-		"adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
+		"web-routes", "scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy",
+		"forward-auth", "adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
 	}},
 	{"Production", []string{
 		"configuration", "docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console", "spikes",
@@ -65,7 +65,7 @@ var moved = map[string]string{
 	"overload":          "alerts#overload",
 	"sizing":            "performance#memory",
 	"policy-testing":    "policy-writing#changing-a-policy-safely",
-	"api-keys":          "programs#a-rate-limit-for-each-api-key",
+	"api-keys":          "web-routes#users-and-api-keys",
 	"editor-lock":       "browser#one-editor-at-a-time",
 	"one-leader":        "programs#leader-election",
 	"workers":           "programs#celery-workers",

@@ -122,6 +122,7 @@ const renamedHeadings = {
 	"#a-change-on-a-half-closed-connection": "api-admin#during-a-restart",
 	"#a-deploy-lock-in-ci": "ci-locks#ci-pipelines",
 	"#a-rate-in-a-serverless-function": "api#consume",
+	"#a-rate-limit-for-each-api-key": "web-routes#users-and-api-keys",
 	"#a-retry-in-a-recovery-pause": "data-loss#recovering-from-data-loss",
 	"#a-route-that-always-fails": "adaptive-limit#what-it-costs",
 	"#a-semaphore-with-only-a-rate": "adaptive-limit#a-limit-that-adapts",

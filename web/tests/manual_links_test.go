@@ -63,7 +63,7 @@ func TestTheMarkdownOfASplitPageKeepsItsAnchorsBesideALinkToTheNewPage(t *testin
 	splitFrom := map[string]string{
 		"polling": "queue", "kubernetes": "operating", "reverse-proxy": "operating", "configuration": "operating",
 		"budgets": "rates", "lease-details": "leases", "run-details": "run", "api-admin": "api",
-		"python-streaming": "python", "java-migration": "java",
+		"python-streaming": "python", "java-migration": "java", "web-routes": "programs",
 	}
 	for _, h := range releasedHeadings(t) {
 		oldPage, id, _ := strings.Cut(h.old, "#")

@@ -33,6 +33,7 @@ var newcomersQuestions = map[string]string{
 	"try lock without blocking":  "queue#how-long-a-request-waits",
 	"worker crashes":             "leases#when-a-worker-crashes",
 	"rate limit per user":        "limits#a-rate-limit-per-user",
+	"express rate limit":         "web-routes#express",
 	"change the port":            "configuration#changing-the-port",
 	"endpoints":                  "api#endpoints",
 	"redlock":                    "how-it-works#why-not-redlock",
