@@ -20,8 +20,7 @@ const retryDelay = 100
 const attemptTimeMin = 250
 // probeInterval is the pause between two probes of an unavailable server.
 const probeInterval = 250
-// After a disconnect, the limiter looks every handlerInterval whether the handler has responded, for handlerTimeMax.
-const handlerInterval = 100
+// After a disconnect, a handler keeps its permit for at most this long.
 const handlerTimeMax = 30_000
 
 const semaphoreBytesMax = 200
@@ -554,15 +553,21 @@ function holdForResponse(lease, response) {
  * @param {() => void} f
  */
 function afterHandler(response, f) {
+  /** @type {PromiseWithResolvers<void>} */
+  const responded = Promise.withResolvers()
   // A stream that is piped into a closed response neither sends the headers nor ends the response.
-  let isPiped = false
-  response.once("pipe", () => isPiped = true)
-  onClose(response, async () => {
-    const deadline = performance.now() + handlerTimeMax
-    while (!response.headersSent && !response.writableEnded && !isPiped && performance.now() < deadline) {
-      await sleepInBackground(handlerInterval)
+  response.once("pipe", responded.resolve)
+  onClose(response, () => {
+    if (response.headersSent || response.writableEnded) return f()
+    // A closed response has no event for these calls, and with HTTP/2 they change none of its fields.
+    for (const name of ["writeHead", "end"]) {
+      const method = response[name]
+      response[name] = (/** @type {unknown[]} */ ...args) => {
+        responded.resolve()
+        return method.apply(response, args)
+      }
     }
-    f()
+    Promise.race([responded.promise, sleepInBackground(handlerTimeMax)]).then(f)
   })
 }
 

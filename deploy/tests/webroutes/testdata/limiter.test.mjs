@@ -4,6 +4,7 @@ import {spawnSync} from "node:child_process"
 import {subscribe} from "node:diagnostics_channel"
 import {once} from "node:events"
 import {createServer} from "node:http"
+import http2 from "node:http2"
 import {connect} from "node:net"
 import {Readable} from "node:stream"
 import test from "node:test"
@@ -210,6 +211,25 @@ test("a stream that begins after its caller has left frees the permit", async t 
   await piped.promise
 
   await awaitInUse("late/anna", 0)
+})
+
+test("with HTTP/2, a handler frees the permit when it responds to a caller that has left", async t => {
+  const limiter = new Limiter(newClient(t), "http2", oneAtATime)
+  const left = Promise.withResolvers()
+  const app = fastify({http2: true}).get("/", async (req, reply) => {
+    await limiter.admit("anna", {response: reply})
+    caller.destroy()
+    await once(reply.raw, "close")
+    left.resolve()
+    return "ok"
+  })
+  t.after(() => app.close())
+  const caller = http2.connect(await app.listen({port: 0, host: "127.0.0.1"}))
+
+  caller.request({":path": "/"})
+  await left.promise
+
+  await awaitInUse("http2/anna", 0)
 })
 
 test("pipelined requests free their permits when the connection closes", async t => {
