@@ -129,5 +129,6 @@ func (f framework) start(t *testing.T) (apps [2]application) {
 // environment lets Python find this tree's library. Compiled files go into the virtual environment, and not into the
 // checkout. Without them, each process would compile its framework again.
 func environment() []string {
-	return append(os.Environ(), "PYTHONPATH=../../clients/python", "PYTHONPYCACHEPREFIX="+tools+"../pycache")
+	return append(os.Environ(),
+		"PYTHONPATH=../../clients/python", "PYTHONPYCACHEPREFIX="+tools+"../pycache", "PYTHONDONTWRITEBYTECODE=")
 }

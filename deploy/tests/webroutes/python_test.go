@@ -15,7 +15,7 @@ func TestThePythonLimitersFitTheirFrameworks(t *testing.T) {
 	bin := t.TempDir()
 	testenv.NoError(t, os.Symlink(permitdProgram, filepath.Join(bin, "permitd")))
 
-	pytest := testenv.Command(tools+"pytest", "-q", "-p", "permitd.testing", "-p", "no:cacheprovider", "testdata/python")
+	pytest := testenv.Command(tools+"pytest", "-p", "permitd.testing", "-p", "no:cacheprovider", "testdata/python")
 	pytest.Env = append(environment(), "PATH="+bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 	if output, err := pytest.CombinedOutput(); err != nil {
 		t.Errorf("pytest: %v\n%s", err, output)
