@@ -23,8 +23,8 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 // useProxy makes a dialer take the same proxy to a server as the client's HTTP requests. It wraps the dialer's
 // NetDialContext.
 //
-// The proxy support of gorilla/websocket 1.5.3 is used only for SOCKS. It lacks https proxies, and panics if an HTTP
-// proxy refuses with a status line that has no text after the code.
+// The proxy support of gorilla/websocket is used only for SOCKS. It lacks https proxies, and panics if an HTTP proxy
+// refuses with a status line that has no text after the code.
 func (c *Client) useProxy(dialer *websocket.Dialer, server string) error {
 	proxy, err := c.proxyFor(server)
 	if proxy == nil || err != nil {

@@ -2,8 +2,10 @@ package tests
 
 import (
 	"encoding/base64"
+	"net/http"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/servertest"
@@ -38,6 +40,30 @@ func TestASignedTokenWorksForWhatItNames(t *testing.T) {
 	encoded := base64.RawURLEncoding.EncodeToString([]byte(token))
 	w := s.Open("Sec-Websocket-Protocol: permitd.v1, permitd.token." + encoded)
 	assert.HasFields(t, w.Expect("welcome"), message{"principal": "shop"})
+}
+
+func TestTheServerPrefersLinesWhereverTheClientListsIt(t *testing.T) {
+	t.Parallel()
+	s, _ := servertest.ServeTokens(t)
+	for _, offer := range []string{"permitd.lines, permitd.v1", "permitd.v1, permitd.revoke, permitd.lines"} {
+		w := s.Open("Sec-WebSocket-Protocol: "+offer, "Authorization: Bearer ops-token")
+		assert.Equal(t, "the subprotocol for "+offer, w.Subprotocol(), httpio.LinesProtocol)
+	}
+}
+
+func TestAHandshakeWithoutItsUpgradeHeaderIsAPlainBadRequest(t *testing.T) {
+	t.Parallel()
+	s, _ := servertest.ServeTokens(t)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+"/v1/ws", nil)
+	testenv.NoError(t, err)
+	request.Header.Set("Connection", "Upgrade")
+
+	response, err := http.DefaultClient.Do(request)
+
+	testenv.NoError(t, err)
+	testenv.NoError(t, response.Body.Close())
+	assert.Equal(t, "the status", response.StatusCode, http.StatusBadRequest)
+	assert.Equal(t, "the header Upgrade", response.Header.Get("Upgrade"), "")
 }
 
 func TestSubprotocolsMayComeOnSeveralHeaderLines(t *testing.T) {

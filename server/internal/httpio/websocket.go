@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -31,7 +32,7 @@ var upgrader = websocket.Upgrader{
 	ReadBufferSize:   512,
 	WriteBufferSize:  1 << 10,
 	WriteBufferPool:  &sync.Pool{},
-	Subprotocols:     []string{LinesProtocol, ChannelProtocol},
+	Subprotocols:     []string{ChannelProtocol},
 	CheckOrigin:      func(*http.Request) bool { return true }, // The middleware checkOrigin has done that.
 	Error:            func(http.ResponseWriter, *http.Request, int, error) {},
 }
@@ -56,6 +57,11 @@ func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 // Upgrade turns a request's connection into a WebSocket.
 func Upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
 	rw := w.(*ResponseWriter)
+	upgrader := upgrader
+	// Of several subprotocols, package websocket selects the one that the client lists first.
+	if slices.Contains(websocket.Subprotocols(r), LinesProtocol) {
+		upgrader.Subprotocols = []string{LinesProtocol}
+	}
 	socket, err := upgrader.Upgrade(batchHijacker{rw.ResponseWriter}, r, nil)
 	if err == nil {
 		rw.status = http.StatusSwitchingProtocols
@@ -63,6 +69,7 @@ func Upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
 		return socket, nil
 	}
 	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
+		w.Header().Del("Upgrade") // Package websocket sets it for a 426. HTTP/2 forbids it, but a proxy may pass it on.
 		return nil, api.BadRequest("", "%v; if a proxy is in between, make it pass WebSockets on", err)
 	}
 	return nil, ErrClientLeft
