@@ -26,6 +26,7 @@ import signal
 import subprocess
 import threading
 import time
+import traceback
 import urllib.request
 import uuid
 import warnings
@@ -254,7 +255,7 @@ def test_on_macos_the_clock_is_the_one_that_runs_during_sleep():
     with mock.patch("sys.platform", "darwin"), mock.patch("time.clock_gettime", {time.CLOCK_MONOTONIC_RAW: 7.0}.get):
         check.assertEqual(permitd._clock.choose_clock()(), 7.0)
     with mock.patch("time.clock_gettime", side_effect=OSError):  # as in some sandboxes
-        check.assertIs(permitd._clock.choose_clock(), time.monotonic)
+        check.assertIs(permitd._clock.choose_clock().func, time.monotonic)
 
 
 def test_a_block_keeps_its_permit_while_it_cleans_up_after_main():
@@ -882,6 +883,106 @@ def test_a_tick_skips_idle_leases():
     ):
         await_equal("two ticks have passed", lambda: tick.call_count >= 2, True)
         look_at.assert_not_called()
+
+
+def test_a_call_that_cannot_start_the_thread_harms_no_later_one() -> None:
+    with mock.patch("threading.Thread.start", side_effect=RuntimeError("can't start new thread")):
+        check.assertRaisesRegex(RuntimeError, "new thread", permits.acquire, "gpu", limit=1)
+    permits.acquire("gpu", limit=1).release()
+
+
+def test_a_child_with_the_process_id_of_an_ancestor_inherits_nothing() -> None:
+    lease = permits.acquire("gpu", limit=1)
+    permitd._log._pending.add("a warning that another thread is writing")
+    with mock.patch("os.getpid", return_value=os.getpid()):
+        if not (child := os.fork()):
+            lease.release()
+            permits.acquire("cpu", limit=1).release()
+            os._exit(len(permitd._log._pending))
+    check.assertEqual(os.waitpid(child, 0)[1], 0)
+    check.assertTrue(is_taken("gpu"))
+
+
+def frozen_time(monotonic):
+    """Stops the clocks that freezegun stops."""
+    return mock.patch.multiple(time, monotonic=lambda: monotonic, time=lambda: 1e9, perf_counter=lambda: 0.0)
+
+
+def test_frozen_time_stops_no_timeout_and_no_tick() -> None:
+    permits.acquire("gpu", limit=1, ttl="1h")
+    for monotonic in (0.0, 1e10):
+        with frozen_time(monotonic):
+            check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=1, timeout=1)
+            check.assertRaises(ConnectionError, permitd.Client(os.environ["DEAD_URL"]).acquire, "gpu", wait=0.3)
+    with mock.patch.object(permitd._connection.Connection, "tick") as tick:
+        await_equal("the ticks go on", lambda: tick.called, True)
+
+
+async def test_frozen_time_stops_no_timeout_and_no_tick_in_asyncio() -> None:
+    with frozen_time(1e10):
+        await async_permits.acquire("gpu", limit=1, ttl="1h")
+        with check.assertRaises(permitd.NoPermit):
+            await async_permits.acquire("gpu", wait=1, timeout=1)
+        with check.assertRaises(ConnectionError):
+            await permitd.AsyncClient(os.environ["DEAD_URL"]).acquire("gpu", wait=0.3)
+    ticked = asyncio.Event()
+    with mock.patch.object(permitd._connection.Connection, "tick", lambda *_: ticked.set()):
+        await ticked.wait()
+
+
+def test_true_as_a_duration_is_logged_once_and_false_only_tries() -> None:
+    with check.assertLogs("permitd") as logs:
+        permits.acquire("gpu", limit=2, wait=True)
+        permits.acquire("gpu", wait=True, timeout=60)
+        check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=False)
+        permits.holding("gpu", timeout=True)
+        await_equal("warnings", lambda: len(logs.output), 2)
+    check.assertRegex(" ".join(sorted(logs.output)), 'timeout=True means one second.*wait=True .*wait="24h"')
+
+
+def test_an_interrupt_ends_a_call_that_has_reached_no_server() -> None:
+    interrupt_once = functools.cache(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1))
+    signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    with check.assertRaises(KeyboardInterrupt):
+        permitd.Client(os.environ["DEAD_URL"]).acquire("gpu", on_waiting=lambda _: interrupt_once())
+
+
+@contextlib.contextmanager
+def interrupt_in(function, step):
+    """Raises TimeoutError, as a handler of SIGALRM may, in the step-th Python function that function calls.
+    The list that it yields is empty if there are fewer."""
+    raised, calls = [], iter(range(1000))
+
+    def trace(frame, *_):
+        callers = (caller.f_code for caller, _ in traceback.walk_stack(frame.f_back))
+        if function.__code__ in callers and "permitd" in frame.f_code.co_filename and next(calls) == step:
+            raised.append(frame.f_code.co_name)
+            raise TimeoutError
+
+    sys.settrace(trace)
+    try:
+        with contextlib.suppress(TimeoutError):
+            yield raised
+    finally:
+        sys.settrace(None)
+
+
+async def test_an_interrupt_while_a_block_begins_or_ends_releases_the_lease() -> None:
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+    sys.unraisablehook = lambda _: None  # The interrupt may hit a generator that is being closed.
+    for function in (permitd.Lease.__enter__, permitd.Lease.__exit__):
+        for step in range(1000):
+            with interrupt_in(function, step) as raised, permits.acquire("gpu", limit=1, wait=60):
+                pass
+            if not raised:
+                break
+        check.assertGreater(step, 2, function)
+    for function in (permitd.AsyncLease.__aenter__, permitd.AsyncLease.__aexit__):
+        with interrupt_in(function, 0) as raised:
+            async with async_permits.acquire("gpu", wait=60):
+                pass
+        check.assertTrue(raised, function)
+    await async_permits.acquire("gpu", wait=60)
 
 
 if inspect.iscoroutine(result := globals()[sys.argv[1]]()):

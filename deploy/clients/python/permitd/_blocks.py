@@ -37,12 +37,16 @@ class Block:
         # The first to enter wins with setdefault. A lock could deadlock in a finalizer or a forked child.
         self._inside: dict[str, object] = {}
 
+    def claim(self) -> bool:
+        """Makes the caller the owner of the block, and returns False if another thread or task is."""
+        owner = current_owner()
+        return self._inside.setdefault("owner", owner) is owner
+
     def enter(self) -> None:
         """Raises RuntimeError if the block would run without a permit of its own."""
         if self.released:
             raise reuse_error("the lease was released")
-        owner = current_owner()
-        if self._inside.setdefault("owner", owner) is not owner:
+        if not self.claim():
             raise reuse_error("another thread or task is using the lease")
         outer = [block for block in _own_blocks() if block is not self]
         _entered.set(tuple(map(weakref.ref, [*outer, self][-BLOCKS_MAX:])))

@@ -3,7 +3,6 @@ import contextlib
 import functools
 import math
 import operator
-import os
 import ssl
 import sys
 import weakref
@@ -17,8 +16,8 @@ from ._channel import Channel, closed_error
 from ._clock import Duration, duration, seconds
 from ._dropped import DropWatch, Site, calling_site
 from ._holding import AsyncHolding, Holding
-from ._loop import GeventResult, background_loop, may_wait, uses_gevent
-from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked
+from ._loop import GeventResult, background_loop, may_wait, this_process, uses_gevent
+from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked, warn_of_true
 from ._servers import Servers
 
 if sys.version_info >= (3, 11):
@@ -29,7 +28,7 @@ else:
 AMOUNT_MAX = 2**53  # of a budget
 
 T = TypeVar("T")
-Channels = dict[tuple[int, asyncio.AbstractEventLoop, Servers], Channel]  # by process id, event loop and servers
+Channels = dict[tuple[object, asyncio.AbstractEventLoop, Servers], Channel]  # by process, event loop and servers
 
 
 class _Held:
@@ -84,12 +83,20 @@ class _Held:
 
     def backoff(self, pause: Duration) -> None:
         """Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say."""
+        if pause is True:
+            warn_of_true("backoff")
         if seconds(pause) < 0:
             raise ValueError(f"a backoff must not be negative: {pause!r}")
         self._note(backoff=duration(seconds(pause)))
 
     def _note(self, **fields: object) -> None:
         self._asked.settlement = checked(self._asked.settlement | fields)  # replaced whole: another thread may be sending it
+
+    def _abandon(self) -> None:
+        """Makes sure of the release when entering or leaving the block has raised, as a signal handler can anywhere."""
+        self._block.released = True
+        self._asked.on_lost = None
+        self._channel.release_soon(self._asked)
 
 
 class AsyncLease(_Held):
@@ -112,8 +119,13 @@ class AsyncLease(_Held):
             await release
 
     async def __aenter__(self) -> Self:
-        self._block.enter()
-        task = asyncio.current_task()
+        try:
+            self._block.enter()
+            task = asyncio.current_task()
+        except BaseException:
+            if self._block.claim():
+                self._abandon()
+            raise
         assert task is not None
         self._task = self._asked.task = task
         if sys.version_info >= (3, 11):
@@ -140,8 +152,9 @@ class AsyncLease(_Held):
             error = None
         try:
             await self.release()
-        except (LostError, TimeoutError):
-            if error is None:
+        except BaseException as failure:
+            self._abandon()
+            if error is None or not isinstance(failure, LostError | TimeoutError):
                 raise
 
 
@@ -222,7 +235,7 @@ class _BaseClient:
     def _channel(self, loop: asyncio.AbstractEventLoop) -> Channel:
         """The channel of this process and event loop. A connection cannot be shared beyond them."""
         servers = self._servers.in_effect()
-        key = os.getpid(), loop, servers
+        key = this_process(), loop, servers
         if key not in self._channels:
             for old in list(self._channels):
                 if old[1].is_closed():
@@ -258,7 +271,7 @@ class AsyncClient(_BaseClient):
         await channel.acquire(asked)
         try:
             return AsyncLease(channel, asked)
-        except Exception:
+        except BaseException:
             await channel.release_unused(asked)
             raise
 
@@ -307,14 +320,20 @@ class Lease(_Held):
             _finish(self._channel.release(self._asked))
 
     def __enter__(self) -> Self:
-        self._block.enter()
+        try:
+            self._block.enter()
+        except BaseException:
+            if self._block.claim():
+                self._abandon()
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
             self.release()
-        except (LostError, TimeoutError):
-            if error is None:
+        except BaseException as failure:
+            self._abandon()
+            if error is None or not isinstance(failure, LostError | TimeoutError):
                 raise
 
 

@@ -46,7 +46,7 @@ def choose_clock() -> Callable[[], float]:
         clock = partial(time.clock_gettime, getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME"))
         clock()
     except (AttributeError, OSError):  # Windows, and some sandboxes
-        return time.monotonic
+        return partial(time.monotonic)  # freezegun would replace the bare function in every module.
     return clock
 
 

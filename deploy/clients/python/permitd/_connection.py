@@ -13,6 +13,7 @@ from typing import Any, Protocol
 from ._clock import now
 from ._liveness import Liveness
 from ._log import warn
+from ._loop import call_later
 from ._patience import FAILOVER_TIME, PATIENCE_MIN
 from ._redial import PAUSE_MIN, Redial
 from ._request import Problem
@@ -84,7 +85,7 @@ class Connection:
         self._listener = listener
         self._liveness = Liveness()
         self._redial = Redial(len(servers), listener.time_left)
-        self._dial_timer: asyncio.TimerHandle | None = None
+        self._dial_timer: asyncio.Handle | None = None
 
         # These four describe the latest attempt. _turn counts the attempts, and so selects the server.
         self._turn = 0
@@ -218,7 +219,7 @@ class Connection:
             self.ping()
 
     def _dial_after(self, pause: float) -> None:
-        self._dial_timer = asyncio.get_running_loop().call_later(pause, self._dial)
+        self._dial_timer = call_later(pause, self._dial)
 
     def _dial(self) -> None:
         """Begins an attempt. The most urgent request or lease decides how long the server may take."""

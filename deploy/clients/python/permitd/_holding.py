@@ -133,6 +133,12 @@ def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
         raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
 
 
+def _abandon(lease: Any) -> None:
+    """Makes sure of the release after a signal handler has raised. What a subclass returns may lack the method."""
+    if hasattr(lease, "_abandon"):
+        lease._abandon()
+
+
 class Holding:
     """Runs each `with` block, and each call of a function that it decorates, under a new lease. Any number of threads
     may use it at once, also nested. It raises what Client.acquire and Lease.release raise."""
@@ -155,8 +161,12 @@ class Holding:
     @_with_cell
     def __enter__(self, *, cell: _Cell | None = None) -> "Lease":
         lease = self._acquire()
-        entered = lease.__enter__()
-        self._leases.put(cell, lease)
+        try:
+            entered = lease.__enter__()
+            self._leases.put(cell, lease)
+        except BaseException:
+            _abandon(lease)
+            raise
         return entered
 
     @_with_cell
@@ -164,7 +174,12 @@ class Holding:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None,
         *, cell: _Cell | None = None,
     ) -> None:
-        return self._leases.take(cell).__exit__(kind, error, trace)
+        lease = cell.lease if cell else None
+        try:
+            return self._leases.take(cell).__exit__(kind, error, trace)
+        except BaseException:
+            _abandon(lease)
+            raise
 
 
 class AsyncHolding:

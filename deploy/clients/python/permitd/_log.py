@@ -1,6 +1,7 @@
 """Warnings that cannot hold up renewals, even if a handler blocks, as it does on a full pipe."""
 
 import logging
+import os
 
 from ._loop import _start_daemon, _unpatched
 
@@ -9,6 +10,8 @@ PENDING_MAX = 16
 
 _log = logging.getLogger("permitd")
 _pending: set[object] = set()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_pending.clear)  # The threads that write them stay in the parent.
 
 
 def warn(message: str, *args: object) -> None:
@@ -28,6 +31,6 @@ def warn(message: str, *args: object) -> None:
 
     try:
         _start_daemon(write)
-    except RuntimeError:  # No thread can start while the interpreter exits.
+    except RuntimeError:  # No thread can start while the interpreter exits, or at a limit of processes.
         write()
     writing.acquire(timeout=WAIT_MAX)

@@ -1,25 +1,47 @@
 """The event loop that runs the channels of the blocking Client.
 
 Leases need their renewals read while the program's threads are busy. So each process has one loop in a background
-thread, to which callers hand their work. Three things make that harder than it sounds:
+thread, to which callers hand their work. Four things make that harder than it sounds:
 
 - gevent replaces threads with greenlets, which run only when the program yields. So this module uses the original
   functions, which _unpatched returns.
 - A forked child inherits the loop without its thread. So the child starts a loop of its own.
 - The garbage collector can run a finalizer in any thread, and that finalizer may release a lease. If it waited for the
   loop in one of the library's own threads, it would deadlock. may_wait tells whether it may.
+- A test may freeze time.monotonic, and with it the timers of asyncio. So the loop has the library's own clock.
 """
 
 import asyncio
+import contextlib
 import importlib
 import os
 import select
 import selectors
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from types import BuiltinFunctionType
 from typing import Any
+
+from ._clock import now
+
+_forks = 0  # This many forks lie between the import of this module and this process.
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_count_fork)
+
+
+def this_process() -> tuple[int, int]:
+    """Identifies the process. A child may get the id of a dead ancestor, and a fork in C code is not counted."""
+    return os.getpid(), _forks
 
 
 def uses_gevent() -> bool:
@@ -79,14 +101,18 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         super().__init__(_selector())
-        self._pid = os.getpid()
+        self._process = this_process()
         self._unpatched_thread_id = 0
+
+    def time(self) -> float:
+        return now()
 
     def run_forever(self) -> None:
         self._unpatched_thread_id = _unpatched("_thread", "get_ident")()
         while True:
             try:
-                return super().run_forever()
+                super().run_forever()
+                return self.close()
             except (SystemExit, KeyboardInterrupt) as error:
                 # asyncio lets these two errors of a callback stop the loop, on which all leases depend.
                 self.call_exception_handler({"message": "permitd: a callback failed", "exception": error})
@@ -97,7 +123,7 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         # A forked child would report the parent's tasks as unfinished when it collects them.
-        if self._pid == os.getpid():
+        if self._process == this_process():
             super().call_exception_handler(context)
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
@@ -118,22 +144,38 @@ class BackgroundLoop(asyncio.SelectorEventLoop):
         return await asyncio.wrap_future(result)
 
 
-# _loops has the loops by process id. It has no lock, because a fork could copy a lock while that is held.
-_loops: dict[int, BackgroundLoop] = {}
+# _loops has the loops by process. It has no lock, because a fork could copy a lock while that is held.
+_loops: dict[tuple[int, int], BackgroundLoop] = {}
 
 
 def background_loop() -> BackgroundLoop:
-    """Returns the loop of this process. The first call starts it."""
-    pid = os.getpid()
-    if pid not in _loops:
+    """Returns the loop of this process, and starts it if necessary. Raises RuntimeError if no thread can start."""
+    process = this_process()
+    if process not in _loops:
         loop = BackgroundLoop()
-        # If several threads get here at once, setdefault picks one of their loops.
-        winner = _loops.setdefault(pid, loop)
-        if winner is loop:
+        try:
             _start_daemon(loop.run_forever, name="permitd")
-        else:
-            loop.close()
-    return _loops[pid]
+            # Only a loop with a thread is shared. If several threads get here at once, this picks one of their loops.
+            _loops.setdefault(process, loop)
+        finally:
+            if _loops.get(process) is not loop:
+                loop.call_soon_threadsafe(loop.stop)
+    return _loops[process]
+
+
+def call_later(delay: float, callback: Callable[..., None], *args: object) -> asyncio.Handle:
+    """Is call_later of the running loop. While a test has replaced that loop's clock, the background loop keeps time."""
+    loop = asyncio.get_running_loop()
+    if isinstance(time.monotonic, BuiltinFunctionType) or isinstance(loop, BackgroundLoop):
+        return loop.call_later(delay, callback, *args)
+    handle = asyncio.Handle(callback, args, loop)
+
+    def wake() -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(lambda: handle.cancelled() or callback(*args))
+
+    background_loop().call_soon_threadsafe(background_loop().call_later, delay, wake)
+    return handle
 
 
 class GeventResult:
