@@ -1,4 +1,5 @@
 import com.sun.net.httpserver.HttpServer;
+import io.github.permitd.InnerCases;
 import io.github.permitd.Lease;
 import io.github.permitd.LeaseLostException;
 import io.github.permitd.Permitd;
@@ -6,9 +7,12 @@ import io.github.permitd.PermitdException;
 import io.github.permitd.RemoteSemaphore;
 import io.github.permitd.Request;
 import io.github.permitd.Waiting;
+import java.io.File;
+import java.lang.ref.WeakReference;
 import java.net.InetSocketAddress;
 import java.net.ProxySelector;
 import java.net.URI;
+import java.net.URLClassLoader;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
@@ -16,6 +20,7 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.security.KeyStore;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -79,6 +84,8 @@ final class RuntimeCases {
         aReleasePassesACrowdOfAcquires();
         aClosedClientSendsNoMoreAcquires();
         renewalsThatWaitedForAPausedJvmCount();
+        closeFreesTheThreadsAndTheClassLoaderOfAWebApplication();
+        InnerCases.run(URL, System.getenv("TOKEN"));
         theJvmExitsWithALeaseAWaiterAndASilentServer();
     }
 
@@ -561,6 +568,45 @@ final class RuntimeCases {
                     "kill -STOP $0; sleep 4; kill -CONT $0",
                     Long.toString(ProcessHandle.current().pid()));
             lease.check();
+        }
+    }
+
+    /** Keeps its client in a static field, and gets a class loader of its own. */
+    public static final class WebApplication implements Runnable {
+        private static final Permitd CLIENT = Permitd.builder()
+                .url(System.getenv("URL"))
+                .token(System.getenv("TOKEN"))
+                .build();
+
+        @Override
+        public void run() {
+            RemoteSemaphore s = CLIENT.semaphore("redeployed");
+            s.trySetPermits(2);
+            s.acquireAsync(2).join().release(1);
+            CLIENT.close();
+        }
+    }
+
+    static void closeFreesTheThreadsAndTheClassLoaderOfAWebApplication() throws Exception {
+        WeakReference<ClassLoader> loader = deployAndUndeploy();
+        // An idle thread of an open client lasts for LONG, so half of that time must be enough.
+        for (long began = System.nanoTime(); loader.get() != null; Thread.sleep(100)) {
+            assert System.nanoTime() - began < LONG.toNanos() / 2
+                    : "the class loader stays; the threads are "
+                            + Thread.getAllStackTraces().keySet();
+            System.gc();
+        }
+    }
+
+    private static WeakReference<ClassLoader> deployAndUndeploy() throws Exception {
+        List<java.net.URL> jars = new ArrayList<>();
+        for (String jar : System.getProperty("java.class.path").split(File.pathSeparator)) {
+            jars.add(Path.of(jar).toUri().toURL());
+        }
+        try (var loader = new URLClassLoader(jars.toArray(java.net.URL[]::new), ClassLoader.getPlatformClassLoader())) {
+            Class<?> application = loader.loadClass(WebApplication.class.getName());
+            ((Runnable) application.getConstructor().newInstance()).run();
+            return new WeakReference<>(loader);
         }
     }
 

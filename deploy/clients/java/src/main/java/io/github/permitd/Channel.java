@@ -48,6 +48,7 @@ final class Channel implements Liveness.Traffic {
     private final Liveness liveness;
     private final LeaderClock leaderClock;
     private final Warnings warnings;
+    private final Servers servers;
     private final int serverCount;
 
     private final Set<Waiter<?>> waiters = new LinkedHashSet<>();
@@ -65,6 +66,7 @@ final class Channel implements Liveness.Traffic {
 
     Channel(Servers servers, Clock clock, Warnings warnings) {
         this.warnings = warnings;
+        this.servers = servers;
         serverCount = servers.count();
         loop = new EventLoop(clock, this::failAllCalls);
         ticker = new Ticker(loop, this::tick);
@@ -72,6 +74,8 @@ final class Channel implements Liveness.Traffic {
         exchanges = new Exchanges(loop, text -> connection.socket().send(text));
         liveness = new Liveness(loop, this, serverCount > 1);
         leaderClock = new LeaderClock(loop);
+        Threads.countClient(1);
+        closed.thenRun(() -> Threads.countClient(-1));
     }
 
     /**
@@ -208,10 +212,12 @@ final class Channel implements Liveness.Traffic {
 
     private void tick() {
         double now = ticker.tickedAt();
+        Threads.keepTimerRunning();
         if (connection.isOpen()) {
             liveness.tick();
         }
         if (ticker.isCatchingUp()) {
+            waiters.forEach(waiter -> waiter.allowFor(ticker.sinceLastTick()));
             return;
         }
         List.copyOf(grantsById.values()).forEach(grant -> grant.tick(now));
@@ -236,6 +242,7 @@ final class Channel implements Liveness.Traffic {
             waiters.clear();
             List.copyOf(grantsById.values()).forEach(Grant::abandon);
             stop();
+            servers.releaseHttp();
             if (unconfirmed) {
                 Warnings.logBeforeExit(CLOSE_WARNING).whenComplete((logged, error) -> closed.complete(null));
             } else {

@@ -6,7 +6,6 @@ import java.util.Queue;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 
@@ -27,7 +26,7 @@ final class EventLoop implements Clock {
     private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
     private final NavigableSet<Timer> timers =
             new TreeSet<>(Comparator.comparingDouble(Timer::dueAt).thenComparingLong(Timer::number));
-    private final AtomicBoolean running = new AtomicBoolean();
+    private volatile boolean running;
     private volatile Thread thread;
     private long lastTimerNumber;
 
@@ -42,10 +41,21 @@ final class EventLoop implements Clock {
         return clock.now();
     }
 
-    /** Runs a task on the loop, after those that are already queued. Any thread may call it. */
+    /**
+     * Runs a task on the loop, after those that are already queued. Any thread may call it.
+     *
+     * @throws OutOfMemoryError if no thread can start; the task then never runs
+     */
     void execute(Runnable task) {
         tasks.add(task);
-        wake();
+        try {
+            wake();
+        } catch (OutOfMemoryError noThread) {
+            // A later call would run the task for a caller that has left. If it is gone, another call has run it.
+            if (tasks.remove(task)) {
+                throw noThread;
+            }
+        }
     }
 
     /** Queues a task once this time has come. Only the loop may call it. */
@@ -61,16 +71,18 @@ final class EventLoop implements Clock {
     }
 
     private void wake() {
-        if (!running.compareAndSet(false, true)) {
-            LockSupport.unpark(thread);
-            return;
+        if (!running) {
+            start();
         }
-        try {
-            thread = Futures.daemon(this::run);
+        LockSupport.unpark(thread);
+    }
+
+    /** Callers take the lock only while no thread runs, so that each of them learns if none can start. */
+    private synchronized void start() {
+        if (!running) {
+            thread = Threads.daemon(this::run);
             thread.start();
-        } catch (OutOfMemoryError noThread) {
-            running.set(false);
-            throw noThread;
+            running = true;
         }
     }
 
@@ -81,7 +93,9 @@ final class EventLoop implements Clock {
             }
         } finally {
             boolean hasTimers = !timers.isEmpty();
-            running.set(false);
+            synchronized (this) {
+                running = false;
+            }
             // Work is left if a task has just arrived, or if onError has thrown.
             if (hasTimers || !tasks.isEmpty()) {
                 wake();

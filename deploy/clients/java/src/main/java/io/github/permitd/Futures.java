@@ -3,7 +3,7 @@ package io.github.permitd;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
-import java.util.concurrent.Executors;
+import java.util.concurrent.TimeoutException;
 import java.util.function.BooleanSupplier;
 
 /** The boundary between the client's event loop and the program's threads. */
@@ -12,14 +12,14 @@ final class Futures {
      * Runs whatever may block: the program's callbacks, logging, name lookups. The event loop must stay free to watch
      * the clock.
      */
-    static final Executor POOL = Executors.newCachedThreadPool(Futures::daemon);
+    static final Executor POOL = Threads::execute;
 
     private Futures() {}
 
-    static Thread daemon(Runnable task) {
-        Thread thread = new Thread(null, task, "permitd", 0, false);
-        thread.setDaemon(true);
-        return thread;
+    /** Is future.orTimeout, whose thread would never end, and would keep the class loader of a web application. */
+    static <T> CompletableFuture<T> orTimeout(CompletableFuture<T> future, long millis) {
+        Threads.unlessDone(future, millis, () -> future.completeExceptionally(new TimeoutException()));
+        return future;
     }
 
     static Throwable unwrap(Throwable thrown) {

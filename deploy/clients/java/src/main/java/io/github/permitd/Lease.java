@@ -182,7 +182,9 @@ public final class Lease implements AutoCloseable {
         if (keep == 0) {
             return grant.release();
         }
-        return grant.shrink(keep).completeOnTimeout(null, Channel.RELEASE_TIMEOUT_MS, TimeUnit.MILLISECONDS);
+        CompletableFuture<Void> shrunk = grant.shrink(keep);
+        Threads.unlessDone(shrunk, Channel.RELEASE_TIMEOUT_MS, () -> shrunk.complete(null));
+        return shrunk;
     }
 
     /** {@link #close} without blocking. Cancelling the future does not stop the release. */

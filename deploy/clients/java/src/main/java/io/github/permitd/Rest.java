@@ -8,7 +8,6 @@ import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
 
 /** Reads and changes semaphores over REST. It is safe for concurrent use. */
 final class Rest {
@@ -65,10 +64,9 @@ final class Rest {
         if (method.equals("PUT")) {
             request.header("If-None-Match", "*");
         }
+        var exchange = servers.http().sendAsync(request.build(), info -> new LimitedBody(url));
         // The request's own timeout does not cover the body of the response.
-        return servers.http()
-                .sendAsync(request.build(), info -> new LimitedBody(url))
-                .orTimeout(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS)
+        return Futures.orTimeout(exchange, TIMEOUT.toMillis())
                 .thenApplyAsync(response -> read(response, index), Futures.POOL)
                 .exceptionallyComposeAsync(
                         thrown -> {

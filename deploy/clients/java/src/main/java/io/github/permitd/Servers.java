@@ -71,6 +71,11 @@ final class Servers {
         return transport.http();
     }
 
+    /** See {@link Transport#release}. */
+    void releaseHttp() {
+        transport.release();
+    }
+
     /** Returns whether a URL has ever led to permitd. After that, a proxy's 404 is no sign of a wrong URL. */
     boolean wereReached() {
         return reached;

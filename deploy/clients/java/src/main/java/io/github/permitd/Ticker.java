@@ -24,6 +24,7 @@ final class Ticker {
     private final Runnable task;
     private State state = State.STOPPED;
     private double tickedAt;
+    private double sinceLastTick;
     private double resumedAt;
 
     Ticker(EventLoop loop, Runnable task) {
@@ -45,6 +46,11 @@ final class Ticker {
         return tickedAt;
     }
 
+    /** Returns the time between the beginnings of the previous tick and this one. */
+    double sinceLastTick() {
+        return sinceLastTick;
+    }
+
     /** Starts a stopped ticker. The first tick comes immediately. */
     void start() {
         state = State.RUNNING;
@@ -59,7 +65,8 @@ final class Ticker {
 
     private void tick() {
         double now = loop.now();
-        if (state == State.RUNNING && now - tickedAt > PAUSE_MS) {
+        sinceLastTick = now - tickedAt;
+        if (sinceLastTick > PAUSE_MS && state == State.RUNNING) {
             state = State.CATCHING_UP;
             resumedAt = now;
         } else if (state == State.CATCHING_UP && now - resumedAt >= CATCH_UP_MS) {

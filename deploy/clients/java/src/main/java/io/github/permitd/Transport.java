@@ -31,6 +31,10 @@ final class Transport {
     /** The version of caFile that http trusts. It is null if there is no file to read again. */
     private String caVersion;
 
+    /** What http trusts, or null for the JVM's trust store. */
+    private SSLContext trusted;
+
+    /** It is null after {@link #release}. */
     private HttpClient http;
 
     /** The client trusts tls, or if that is null caFile, or if that is null too the JVM's trust store. */
@@ -39,7 +43,8 @@ final class Transport {
         this.caFile = caFile;
         boolean usesFile = tls == null && caFile != null;
         caVersion = usesFile ? versionOf(caFile) : null;
-        http = newHttpClient(usesFile ? trusting(caFile) : tls);
+        trusted = usesFile ? trusting(caFile) : tls;
+        http = newHttpClient(trusted);
     }
 
     /** Returns a client that trusts what the CA file has now, or its last valid content. */
@@ -48,14 +53,33 @@ final class Transport {
         if (version != null && !version.equals(caVersion)) {
             try {
                 if (!isHalfWritten(caFile)) {
-                    http = newHttpClient(trusting(caFile));
+                    trusted = trusting(caFile);
+                    http = null;
                     caVersion = version;
                 }
             } catch (IOException | IllegalArgumentException invalid) {
                 // The file may be in the middle of being replaced.
             }
         }
+        if (http == null) {
+            http = newHttpClient(trusted);
+        }
         return http;
+    }
+
+    /**
+     * Lets the HTTP client's selector thread end once its requests have. Before Java 21 that takes a garbage collection.
+     * A later call of {@link #http}, as for a late release, makes another client.
+     */
+    synchronized void release() {
+        try {
+            if (http != null) {
+                HttpClient.class.getMethod("shutdown").invoke(http);
+            }
+        } catch (ReflectiveOperationException beforeJava21) {
+            // Dropping the reference is all that can be done.
+        }
+        http = null;
     }
 
     /** Newer JDKs read the whole certificates of such a file without an error, and leave out the last one. */

@@ -298,6 +298,16 @@ final class Waiter<R> implements Window.Entry {
         notifyListener(new Waiting(new Message(new JsonObject()), error));
     }
 
+    /**
+     * Gives the server more time after a pause. That may have been a step of the wall clock, which {@link SystemClock}
+     * cannot tell from a suspend. The server's wait is not over then, and its silence is no outage.
+     */
+    void allowFor(double pause) {
+        if (state == State.SENT || state == State.QUEUED) {
+            waitDeadline += Math.min(pause, loop.now() - beganAt);
+        }
+    }
+
     void tick(double now) {
         if (state == State.ENDED && now >= cancelDeadline) {
             channel.forget(this);

@@ -3,7 +3,6 @@ package io.github.permitd;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.TimeUnit;
 
 /** The log of a client. It is safe for concurrent use. It writes on another thread, because a logger may block. */
 final class Warnings {
@@ -17,7 +16,7 @@ final class Warnings {
 
     /** Returns a future to await, because the exit ends the thread that writes. It fails after a second. */
     static CompletableFuture<Void> logBeforeExit(String text) {
-        return CompletableFuture.runAsync(() -> write(text), Futures.POOL).orTimeout(1, TimeUnit.SECONDS);
+        return Futures.orTimeout(CompletableFuture.runAsync(() -> write(text), Futures.POOL), 1000);
     }
 
     private static void write(String text) {
