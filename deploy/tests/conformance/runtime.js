@@ -383,6 +383,20 @@ const cases = {
     assert.equal(held.signal.reason.reason, "revoked")
   },
 
+  async testMockedTimeStopsNoTimeoutAndEndsNoLease() {
+    const lease = await permits.acquire("gpu", {limit: 1})
+    const {now} = performance
+    mock.timers.enable()
+    mock.method(performance, "now", () => now.call(performance) + 3600_000)
+    await assert.rejects(permits.acquire("gpu", {wait: 1000, timeout: 1000}), {kind: "no_permit"})
+    await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 300}), isUnavailable)
+    await lease.release()
+  },
+
+  async testABooleanOrAnEndlessNumberIsNoDuration() {
+    for (const wait of [true, "1".repeat(1_000_000)]) await assert.rejects(permits.acquire("gpu", {wait}), /is not a duration/)
+  },
+
   async testAnOutageIsLoggedOnce() {
     await assert.rejects(new Permitd(DEAD_URL).acquire("gpu", {wait: 500}), /no answer/)
     assert.equal(warnings.length, 1)

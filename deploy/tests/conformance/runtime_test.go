@@ -119,6 +119,19 @@ var npmProject = map[string]string{
 			await expect(searches.admit("ben")).rejects.toThrow(Refused)
 			jest.useRealTimers()
 			await permits.close()
+		}, 60_000)
+		test.each([{}, {legacyFakeTimers: true}])("under the fake timers %j", async options => {
+			jest.useFakeTimers(options)
+			jest.resetModules()
+			for (const Client of [Permitd, require("permitd").Permitd]) { // They were loaded before and after the fakes.
+				const permits = new Client()
+				const lease = await permits.acquire("gpu")
+				jest.advanceTimersByTime(3600_000)
+				await expect(permits.acquire("gpu", {wait: 1000, timeout: 1000})).rejects.toThrow("no_permit")
+				await lease.release()
+				await permits.close()
+			}
+			jest.useRealTimers()
 		}, 60_000)`,
 }
 
