@@ -19,6 +19,8 @@ const (
 	warnEvery = time.Minute
 	// reasonsMax is how many reasons why a node stays down are logged in each warnEvery.
 	reasonsMax = 3
+	// stillDownAfter is how long a node must be down before a further reason is logged.
+	stillDownAfter = time.Second
 )
 
 // logHistory is what was logged about a node, so that the log does not repeat it.
@@ -57,8 +59,10 @@ func (l *link) describe() (state, reason string) {
 		return NodeOut, "it failed over, was moved or restarted, and may lack the last changes"
 	case !l.record.Remembers:
 		return NodeOut, "it was restarted or failed over, or somebody deleted something, and may lack the last changes"
-	case l.r.reign != nil && l.ballot.term == 0:
+	case l.r.reign != nil && l.ballot.term == 0 && l.failedToJoin:
 		return NodeOut, describeError(l.err)
+	case l.r.reign != nil && l.ballot.term == 0:
+		return NodeOut, "it answers, but has not joined the leader's term yet"
 	}
 	return NodeUp, l.record.Warning
 }
@@ -78,10 +82,14 @@ func (l *link) updateStatus() {
 		l.status.Since = time.Now()
 		// Until the node has been up, Ready returns what is wrong. A failed write has its own warning.
 		if l.logged.wasUp && l.unwritable == nil {
-			l.r.cfg.Log.Info("node is "+state, "node", l.node.Name(), "reason", reason)
+			level := slog.LevelInfo
+			if state == NodeDown {
+				level = slog.LevelWarn
+			}
+			l.r.cfg.Log.Log(context.Background(), level, "node is "+state, "node", l.node.Name(), "reason", reason)
 		}
 		l.logged.wasUp = l.logged.wasUp || state == NodeUp
-		l.logged.downReason = ""
+		l.logged.downReason = reason
 	} else if state == NodeDown && l.logged.wasUp && l.unwritable == nil {
 		l.logNewReason(reason)
 	}
@@ -99,7 +107,8 @@ func (l *link) logNewReason(reason string) {
 		l.logged.reasons = 0
 		l.logged.reasonsSince = time.Now()
 	}
-	if reason != l.logged.downReason && l.logged.reasons < reasonsMax {
+	hasLasted := time.Since(l.status.Since) >= stillDownAfter
+	if hasLasted && reason != l.logged.downReason && l.logged.reasons < reasonsMax {
 		l.r.cfg.Log.Warn("node is still down", "node", l.node.Name(), "reason", reason)
 		l.logged.downReason = reason
 		l.logged.reasons++

@@ -202,6 +202,8 @@ func (d *dialer) explain(err error) error {
 		return err
 	case d.refusal() != "":
 		return fmt.Errorf("it refused the connection: %w", explain(d.refusal()))
+	case !d.node.tls && d.node.hasAnswered.Load(): // It needs no TLS, and was probably killed just now.
+		return errors.New("it closed the new connection")
 	case !d.node.tls:
 		return errors.New("it closed the new connection; if it uses TLS, its address must begin with rediss://")
 	case !d.certRequested && d.failedHandshake && !alert:

@@ -1,6 +1,7 @@
 package redisnode_test
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -106,5 +107,29 @@ func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
 		if err == nil || err.Error() != test.want {
 			t.Errorf("%s: got %v, want %s", addr, err, test.want)
 		}
+	}
+}
+
+// switchingDialer connects to address, whatever it is asked for.
+type switchingDialer struct{ address string }
+
+func (d *switchingDialer) DialContext(ctx context.Context, network, _ string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, d.address)
+}
+
+// A process that is being killed may still accept a connection, and so may a proxy in front of a dead one.
+func TestANodeThatHasAnsweredWithoutTLSGetsNoAdviceToUseIt(t *testing.T) {
+	t.Parallel()
+	dialer := &switchingDialer{redistest.Start(t).Addr}
+	node := newNode(t, redisnode.Config{Addr: dialer.address, Dialer: dialer})
+	conn, err := node.Connect(t.Context())
+	testenv.NoError(t, err)
+	testenv.NoError(t, conn.Close())
+
+	dialer.address = refusingServer(t, nil, "")
+	_, err = node.Connect(t.Context())
+
+	if want := "it closed the new connection"; err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
 	}
 }

@@ -106,6 +106,7 @@ type Node struct {
 	ca, cert, key string // ca, cert and key are paths of files.
 	dialer        Dialer
 	localIP       atomic.Value                  // localIP is a netip.Addr.
+	hasAnswered   atomic.Bool                   // hasAnswered is set once a connection has worked.
 	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
 	ids           atomic.Value                  // ids is a []string with the IDs of the Redis Cluster's members.
 	hostHealth    atomic.Value                  // hostHealth is the last result of watchHosts.
@@ -207,6 +208,7 @@ func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn,
 		_ = c.Close() // The error of prepare is the one to report.
 		return nil, d.explain(err)
 	}
+	n.hasAnswered.Store(true)
 	if n.mode == standalone {
 		c.watching.Go(func() { c.watchAddress(watchCtx) })
 	}
