@@ -65,6 +65,15 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		},
 		{"consume new --burst 3 --rate 7/h", writeFlags, "consume new _", "get new --json", `"rate":"7/1h","burst":3`},
 		{"create new --budget t=7/h --burst=3", writeFlags, "create new _", "get new --json", `"t":{"rate":"7/1h","burst":3`},
+		{"consume new --rate 100 --per 1h", writeFlags, "consume new _", "get new --json", `"rate":"100/1h"}`},
+		{"consume new --window=90 --limit 7", writeFlags, "consume new _", "get new --json", `"rate":"7/1m30s"}`},
+		{"consume new --rate 1,500 --period day", writeFlags, "consume new _", "get new --json", `"rate":"1500/24h"}`},
+		{"create new --rate 9 --per m --burst 4", writeFlags, "create new _", "get new --json", `"9/1m","burst":4`},
+		{"create new --rate 9/s,burst=4 --per 2h", writeFlags, "create new _", "get new --json", `"9/2h","burst":4`},
+		{"create new --budget t=2k --per 1h", writeFlags, "create new _", "get new --json", `"t":{"rate":"2000/1h"}`},
+		{"consume new --rate 70/m;burst=5", `as in (\S+);`, "consume new --rate _", "get new --json", `"70/1m","burst":5`},
+		{"consume new --rate 70/2h,15", `as in (\S+);`, "consume new --rate _", "get new --json", `"70/2h","burst":15`},
+		{"create new --rate 70/m;burst:5", asIn, "create new --rate _", "get new --json", `"70/1m","burst":5`},
 		{"create new 2/s", writeFlags, "create new _", "get new --json", `"rate":"2/1s"`},
 		{"consume new 2/s", writeFlags, "consume new _", "get new --json", `"rate":"2/1s"`},
 		{"acquire new=2/s", writeFlags, "acquire new _", "get new --json", `"rate":"2/1s"`},
@@ -107,6 +116,17 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 			got, _ := enter(t, c.check)
 			expectContains(t, "after following "+message, strings.Join(strings.Fields(got), ""), c.want)
 		})
+	}
+}
+
+// A parser that takes quadratic time would need hours for this.
+func TestARateWithAMillionCommasIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, flag := range []string{"--rate=1/s", "--quota=daily=1/day"} {
+		got := permitd(t, "", "create", "new", flag+strings.Repeat(",", 1_000_000))
+		if !strings.Contains(got.stderr, "the options after a comma are") {
+			t.Errorf("%s: got %.200q, want an error that lists the options", flag, got.stderr)
+		}
 	}
 }
 

@@ -73,7 +73,8 @@ func ReadRate(text string) (*rules.Budget, error) {
 	rate, option, hasOption := parse.CutOption(text)
 	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")
 	if hasOption && (!isBurst || strings.Contains(burst, "=")) || strings.Contains(rate, "burst") {
-		return nil, BadRequest("rate", "rate takes only the option burst, once, as in 10/h,burst=2; got %.64q", text)
+		return nil, BadRequest("rate", "rate takes only the option burst, once, as in %s; got %.64q",
+			parse.BurstExample(text), text)
 	}
 	amount, per, err := parse.Rate(rate)
 	if err != nil {

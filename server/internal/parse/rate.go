@@ -100,7 +100,8 @@ func CutOption(text string) (value, options string, found bool) {
 			continue
 		}
 		value, options = text[:i], text[i+1:]
-		beginsWithDigit := strings.IndexAny(strings.TrimLeftFunc(options, unicode.IsSpace), "0123456789") == 0
+		next := strings.TrimLeftFunc(options, unicode.IsSpace)
+		beginsWithDigit := next != "" && '0' <= next[0] && next[0] <= '9'
 		endsLastRate := 0 <= lastSlash && lastSlash < i
 		if !beginsWithDigit || endsLastRate {
 			return value, options, true
@@ -115,15 +116,45 @@ var (
 	// groupedAmount matches the start of 1,000/h, whichever separator it has.
 	groupedAmount = regexp.MustCompile(`^[1-9]\d{0,2}([,.'’\pZ]\d{2,3})*[,.'’\pZ]\d{3} ?/`)
 	nonDigit      = regexp.MustCompile(`\D`)
+	// looseBurst matches a rate and its burst, whatever stands between them, as in "10/h;burst=2" and "10/h,2".
+	looseBurst = regexp.MustCompile(`^(.+/ ?[\d.]* ?[\pL\d]+?)(?:\W*burst\W*|\W+)(\d[\w.]*)$`)
 )
+
+// respell returns a rate whose amount has no separators, and one whose amount has a point for its comma.
+func respell(count, period string) (joined, withPoint string) {
+	return nonDigit.ReplaceAllString(count, "") + "/" + period, strings.Replace(count, ",", ".", 1) + "/" + period
+}
+
+// CorrectedRate returns the valid rate that a text such as "1,000/h" or "0,5/s" means, or "" if there is none.
+func CorrectedRate(text string) string {
+	count, period, _ := strings.Cut(text, "/")
+	joined, corrected := respell(count, period)
+	if groupedAmount.MatchString(text) {
+		corrected = joined
+	}
+	if !IsRate(corrected) {
+		return ""
+	}
+	return strings.ReplaceAll(corrected, " ", "")
+}
+
+// BurstExample returns a valid rate with a burst. It has the numbers of a text such as "100/m;burst=5" if possible.
+func BurstExample(text string) string {
+	if part := looseBurst.FindStringSubmatch(text); part != nil {
+		rate := CorrectedRate(part[1])
+		if _, err := Amount(part[2]); err == nil && rate != "" {
+			return rate + ",burst=" + part[2]
+		}
+	}
+	return "10/h,burst=2"
+}
 
 // wantedRate returns Error.Want for a text that is no rate. It names the mistake, and shows a form that works.
 func wantedRate(text string) string {
 	const want = "a positive amount per duration"
 	const examples = `, such as "500/1m", "2M/1h" or "0.5/s"`
 	count, period, hasPeriod := strings.Cut(strings.TrimSpace(text), "/")
-	joined := nonDigit.ReplaceAllString(count, "") + "/" + period
-	withPoint := strings.Replace(count, ",", ".", 1) + "/" + period
+	joined, withPoint := respell(count, period)
 	switch rates := rateInList.FindAllString(text, 2); {
 	case len(text) > valueMax:
 	case len(rates) > 1:

@@ -224,7 +224,7 @@ func readBudget(text string) (any, error) {
 	parts := splitOptions(text)
 	amount, per, err := parse.Rate(parts[0])
 	if strings.Contains(parts[0], "burst") {
-		return nil, errors.New("the burst follows the rate after a comma, as in 10/h,burst=2")
+		return nil, errors.New("the burst follows the rate after a comma, as in " + parse.BurstExample(text))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the rate %w", err)
@@ -244,13 +244,17 @@ func readQuota(text string) (any, error) {
 	return withOptions(quota, parts[1:], "zone", "debt_max", "counts")
 }
 
-// splitOptions returns the value of a budget, followed by its options.
-func splitOptions(text string) []string {
-	value, options, found := parse.CutOption(text)
-	if !found {
-		return []string{value}
+// optionsMax is more options than a budget can have.
+const optionsMax = 8
+
+// splitOptions returns the value of a budget, followed by its first optionsMax options.
+func splitOptions(text string) (parts []string) {
+	for more := true; more && len(parts) <= optionsMax; {
+		var part string
+		part, text, more = parse.CutOption(text)
+		parts = append(parts, part)
 	}
-	return append([]string{value}, splitOptions(options)...)
+	return parts
 }
 
 // withOptions adds FIELD=VALUE pairs to a budget. An empty value removes the field.

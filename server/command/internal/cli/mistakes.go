@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -44,7 +45,7 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 		if lacksDashes(cmd, args) {
 			text += "\nput -- before the command: permitd run NAME [flags] -- COMMAND"
 		} else if hasWord("burst per period window", name) && cmd.Flag("rate") != nil {
-			return text + "; the period and the burst are parts of a rate, so write " + rateWithBurst(args)
+			return text + "; the period and the burst are parts of a rate, so write " + advisedRate(args)
 		} else if similar := similarFlags(cmd, name); len(similar) > 0 {
 			return text + "; did you mean --" + strings.Join(similar, " or --") + "?"
 		} else {
@@ -65,23 +66,39 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 	return text
 }
 
-// rateWithBurst returns the flag --rate or --budget of a command line, with the value of --burst as its option. What
-// the command line lacks comes from an example.
-func rateWithBurst(args []string) string {
+// advisedRate returns the flag --rate or --budget that says what a command line with --per or --burst means. It is
+// quoted for a shell. What the command line lacks comes from an example.
+func advisedRate(args []string) string {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	flags.ParseErrorsAllowlist.UnknownFlagsHandling = pflag.IgnoreUnknownFlag
-	rate := flags.String("rate", "10/h", "")
-	budget := flags.String("budget", "", "")
-	burst := flags.String("burst", "2", "")
+	var rate, limit, budget, period, burst string
+	for name, value := range map[string]*string{
+		"rate": &rate, "limit": &limit, "budget": &budget, "burst": &burst,
+		"per": &period, "period": &period, "window": &period,
+	} {
+		flags.StringVar(value, name, "", "")
+	}
 	_ = flags.Parse(args) // The flags before an error are enough.
-	if *budget != "" && !flags.Changed("rate") {
-		return "--budget " + *budget + ",burst=" + *burst
+
+	flag, prefix := "--rate ", ""
+	if name, value, found := strings.Cut(budget, "="); found && rate == "" {
+		flag, prefix, rate = "--budget ", name+"=", value
 	}
-	if !parse.IsRate(*rate) {
-		*rate = "10/h"
+	if period != "" {
+		rate = cmp.Or(rate, limit)
 	}
-	return "--rate " + cmdline.Quote(*rate) + ",burst=" + *burst
+	rate, options, _ := parse.CutOption(rate)
+	amount, ownPeriod, _ := strings.Cut(rate, "/")
+	period = cmp.Or(period, ownPeriod, "s")
+	if _, err := strconv.ParseFloat(period, 64); err == nil {
+		period += "s"
+	}
+	rate = cmp.Or(parse.CorrectedRate(amount+"/"+period), parse.CorrectedRate("10/"+period), "10/h")
+	if _, err := parse.Amount(burst); err == nil && !strings.Contains(options, "burst") {
+		rate += ",burst=" + burst
+	}
+	return flag + cmdline.Quote(strings.TrimSuffix(prefix+rate+","+options, ","))
 }
 
 // misplacedRate returns a rate that stands in the place of a number or of a further name, as in "create mail 2/s",
