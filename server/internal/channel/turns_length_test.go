@@ -3,7 +3,9 @@ package channel
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -86,6 +88,38 @@ func TestOnlyRequestsTakeTurnsAndATurnShrinksAsTheLeaderFallsBehind(t *testing.T
 				} {
 					assert.Equal(h.t, "the messages read of "+message, int(h.flood(sent, message).read.Load()), want)
 				}
+			})
+		})
+	}
+}
+
+// The requests share one WebSocket message, so the reader has them all at once. Before each stands an invalid
+// line, whose error needs no leader, and so shows how far the reader has got.
+func TestRequestsThatShareAMessageTakeTurnsToo(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ commands, turn int }{
+		"the leader is behind":     {commands: commandsBehind, turn: 16},
+		"the leader is far behind": {commands: commandsFarBehind, turn: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withBlockedLoop(t, func(h *testHub, _ string, _ func()) {
+				h.addCommands(test.commands)
+				w := h.dial("Sec-WebSocket-Protocol: permitd.lines, permitd.v1")
+				var lines []string
+				for i := range 40 {
+					lines = append(lines, fmt.Sprintf(`{"type":"unknown","ref":"before %d"}`, i), fmt.Sprintf(tryMessage, i))
+				}
+				var errorsRead atomic.Int64
+				go func() {
+					for _, frame, err := w.ReadMessage(); err == nil; _, frame, err = w.ReadMessage() {
+						errorsRead.Add(int64(strings.Count(string(frame), `"ref":"before`)))
+					}
+				}()
+
+				w.Send("%s", strings.Join(lines, "\n"))
+				synctest.Wait()
+
+				assert.Equal(h.t, "the requests that were served", int(errorsRead.Load()), test.turn)
 			})
 		})
 	}
