@@ -209,6 +209,8 @@ const cases = {
   // The client's socket does not keep Node alive, so its timer must.
   async testACallOverAnIdleConnectionKeepsTheProgramAlive() {
     const intervals = mock.method(globalThis, "setInterval")
+    const {Permitd} = await import("../../../web/static/permitd.js?spied") // The module keeps the timers that it finds.
+    const permits = new Permitd(url, {token})
     const keepsAlive = () => intervals.mock.calls.some(call => call.result.hasRef())
     await (await permits.acquire("gpu", {limit: 1})).release()
     await until("the client is idle", () => !keepsAlive())
@@ -386,6 +388,7 @@ const cases = {
   async testMockedTimeStopsNoTimeoutAndEndsNoLease() {
     const lease = await permits.acquire("gpu", {limit: 1})
     const {now} = performance
+    process.removeAllListeners("warning") // Node 22 calls its mock timers experimental.
     mock.timers.enable()
     mock.method(performance, "now", () => now.call(performance) + 3600_000)
     await assert.rejects(permits.acquire("gpu", {wait: 1000, timeout: 1000}), {kind: "no_permit"})
