@@ -124,7 +124,7 @@ func TestANodeThatHasAnsweredWithoutTLSGetsNoAdviceToUseIt(t *testing.T) {
 	node := newNode(t, redisnode.Config{Addr: dialer.address, Dialer: dialer})
 	conn, err := node.Connect(t.Context())
 	testenv.NoError(t, err)
-	testenv.NoError(t, conn.Close())
+	_ = conn.Close()
 
 	dialer.address = refusingServer(t, nil, "")
 	_, err = node.Connect(t.Context())

@@ -39,9 +39,11 @@ const callOptions = ["rate", "cost", "attributes", "priority", "holder", "wait"]
 /** @type {(name: string) => any} It returns a module of Node. An import would need a second form for Jest. */
 const builtin = name => /** @type {any} */ (globalThis).process.getBuiltinModule(name)
 
+// These keep running in real time, as the server does, when a test fakes the global ones.
+const {setTimeout, setImmediate, clearTimeout} = builtin("node:timers")
+const {performance} = builtin("node:perf_hooks")
+
 const {Buffer} = builtin("node:buffer")
-// A test's fake timers may replace the global function with one that stands still.
-const {setImmediate} = builtin("node:timers")
 
 /** @implements {api.Refused} */
 export class Refused extends Error {

@@ -17,6 +17,7 @@ from ._channel import Channel
 from ._client import AsyncClient, AsyncLease, Client, Lease, _wait
 from ._clock import Duration, now, seconds
 from ._log import warn
+from ._loop import call_later, sleep
 from ._request import Asked, NoPermit, Problem, Request
 from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, rate_limit_headers, whole_seconds
 from ._user_names import User, check_limiter_name, semaphore_of
@@ -122,7 +123,7 @@ class _Watch:
         self._unavailable_after = unavailable_after
         self._interval = min(CHECK_EVERY, unavailable_after / CHECKS_MIN)
         self._silence = 0.0
-        self._timer = channel.loop.call_later(self._interval, self._check)
+        self._timer = call_later(self._interval, self._check)
 
     def is_overdue(self) -> bool:
         return self._silence >= self._unavailable_after
@@ -131,7 +132,7 @@ class _Watch:
         self._timer.cancel()
 
     def _check(self) -> None:
-        self._timer = self._channel.loop.call_later(self._interval, self._check)
+        self._timer = call_later(self._interval, self._check)
         is_waiting_its_turn = self.asked.queued and now() < self.asked.deadline
         self._silence = 0 if is_waiting_its_turn else self._silence + self._interval
         if self._response.has_caller_left():
@@ -238,7 +239,7 @@ class _BaseLimiter(Generic[LeaseT]):
                 except ConnectionError:
                     if self._fail_open or watch.is_overdue() or channel in self._state.probes:
                         raise
-                    await asyncio.sleep(RETRY_EVERY)
+                    await sleep(RETRY_EVERY)
                     asked = self._ask_again(asked)
                 except Problem as problem:
                     existing = problem.kind == "limit_mismatch" and problem.fields.get("existing")
@@ -306,7 +307,7 @@ class _BaseLimiter(Generic[LeaseT]):
                 await channel.acquire(self._client._ask("consume", f"{self._name}/", request))
                 break
             except ConnectionError:
-                await asyncio.sleep(PROBE_EVERY)
+                await sleep(PROBE_EVERY)
             except Problem:
                 break
             except RuntimeError:  # The client is closed.
@@ -320,7 +321,7 @@ class _BaseLimiter(Generic[LeaseT]):
         while self._concurrency and not self._take_local_permit(semaphore, response):
             if now() >= deadline:
                 raise Refused(429, {"Retry-After": "1"})
-            await asyncio.sleep(CONCURRENCY_WAIT / 5)
+            await sleep(CONCURRENCY_WAIT / 5)
         return Admission({})
 
     def _take_local_permit(self, semaphore: str, response: Response) -> bool:

@@ -178,6 +178,16 @@ def call_later(delay: float, callback: Callable[..., None], *args: object) -> as
     return handle
 
 
+async def sleep(delay: float) -> None:
+    """Is asyncio.sleep with the timer of call_later."""
+    over = asyncio.Event()
+    timer = call_later(delay, over.set)
+    try:
+        await over.wait()
+    finally:
+        timer.cancel()
+
+
 class GeventResult:
     """Hands one result from the loop's thread to a greenlet, and lets other greenlets run meanwhile."""
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +17,9 @@ import (
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
+
+// periodFlag matches the flags with which other tools take the period of a rate.
+var periodFlag = regexp.MustCompile(`^--(per|period|window)(=|$)`)
 
 // mistakeText returns the text of err, with advice if the command, a flag or the number of arguments is wrong.
 // args is the whole command line.
@@ -40,6 +44,9 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 		return fmt.Sprintf("unknown command %q for %q; ", unknown, cmd.CommandPath()) + commandHint(cmd, unknown, words)
 	}
 	switch {
+	case strings.Contains(text, "the rate must be") && slices.ContainsFunc(args, periodFlag.MatchString):
+		// In "create sms --rate 100 --per 1h", the rate is refused before the unknown flag is seen.
+		return "the period is a part of the rate, so write " + advisedRate(args)
 	case isUnknownFlag:
 		name := cmp.Or(flag.GetSpecifiedShortnames(), flag.GetSpecifiedName())
 		if lacksDashes(cmd, args) {
