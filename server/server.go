@@ -230,6 +230,7 @@ func (s *Server) buildPartsForEngine() (err error) {
 	s.metrics = monitor.New(monitor.Config{
 		Version:    s.cfg.Version,
 		Semaphores: s.cfg.MetricsSemaphores,
+		ChartBytes: admission.ChartBytes(s.cfg.MemoryLimit),
 		LeaseLog:   &s.leaseLog,
 		Collectors: append(collectors, s.cfg.Collectors...),
 	})

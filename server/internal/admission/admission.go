@@ -32,6 +32,8 @@ const (
 	// clusterPercent replaces statePercent if there are other replicas, because a new leader loads and renews all
 	// leases while it still has its copies of its own clients' leases.
 	clusterPercent = 45
+	// chartsDivisor divides the limit to give the part for the console's charts.
+	chartsDivisor = 32
 	// connectionBytes is what an idle lease channel takes. With TLS or HTTP it is up to twice as much.
 	connectionBytes = 16 << 10
 )
@@ -45,6 +47,9 @@ func StateBytes(memory int, clustered bool) int {
 	}
 	return max(memory-baseBytes, memory/2, 0) / 100 * percent
 }
+
+// ChartBytes returns how much of a memory limit, in bytes, the console's charts may take. 0 stands for no limit.
+func ChartBytes(memory int) int { return memory / chartsDivisor }
 
 // MaxConnections returns the limit of connections. That is wanted, unless wanted is 0. Then it is the default, lowered
 // to what fits into memory, a limit in bytes. In both cases, the limit of open files caps the result.

@@ -40,6 +40,8 @@ type Config struct {
 	Version string
 	// Semaphores is how many semaphores have their own label and chart. If it is negative, none has. Default: 1,000.
 	Semaphores int
+	// ChartBytes limits the memory of all charts. Beyond it, the least busy charts get shorter. Default: no limit.
+	ChartBytes int
 	// LeaseLog is the log whose dropped lines are counted. It is required.
 	LeaseLog *LeaseLog
 	// Collectors add to the metrics.
@@ -76,7 +78,7 @@ type Monitor struct {
 	elected *prometheus.CounterVec
 	commits prometheus.Histogram
 
-	// sampling is held by Track, which appends to the charts without mu.
+	// sampling is held by Track, which builds the next charts without mu.
 	sampling sync.Mutex
 
 	// mu guards what follows.
@@ -90,8 +92,7 @@ type Monitor struct {
 	// active has what each semaphore did since activeSince, which is the time of the last sample or election.
 	active      map[string]activity
 	activeSince time.Time
-	// charts has the samples of each semaphore, the oldest first. The map is replaced, never changed.
-	charts map[string][]Sample
+	charts      charts
 	// expired counts the leases that have expired since the last call of TakeExpired, by semaphore.
 	expired map[string]int
 	// totals has the tenants' costs in the previous period and the present one.

@@ -1,6 +1,8 @@
 package monitor
 
 import (
+	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -47,14 +49,14 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	now := time.Now()
 	span := now.Sub(m.activeSince)
 	active := m.active
-	charts := m.charts
+	charts := m.charts.byName
 	m.active = map[string]activity{}
 	m.activeSince = now
 	m.rotateTotals(now)
 	m.mu.Unlock()
 	labels := m.labelled()
 	next := map[string]float64{}
-	charted := Ranking[Sample]{Size: m.cfg.Semaphores}
+	charted := Ranking[point]{Size: m.cfg.Semaphores}
 	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
 	newcomers := Ranking[struct{}]{Size: transientLabelsPerHour}
 	templates, err := m.sources.Engine.Templates(m.ctx)
@@ -68,7 +70,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 		if load >= loadMin {
 			next[v.Name] = load
 		}
-		charted.Offer(v.Name, trackingScore(v, load, charts[v.Name] != nil), sampleOf(v, now))
+		charted.Offer(v.Name, trackingScore(v, load, charts[v.Name] != nil), point{Measures: measuresOf(v)})
 		if hasCallersRate(v) && !labels[v.Name] {
 			newcomers.Offer(v.Name, trackingScore(v, load, false), struct{}{})
 		} else if v.Template == "" {
@@ -79,32 +81,25 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 		return loads
 	}
 	m.admitNewcomers(newcomers.Best(), &labelled, span)
-	m.extendCharts(charts, charted.Best(), active, span)
+	m.extendCharts(Tick{At: now, Span: span}, charted.Best(), active)
 	m.relabel(labelled.Best(), templates)
 	return next
 }
 
 // extendCharts adds a sample to the charts of the chosen semaphores, and drops the other charts.
-func (m *Monitor) extendCharts(
-	charts map[string][]Sample, chosen []Ranked[Sample], active map[string]activity, span time.Duration,
-) {
-	next := make(map[string][]Sample, len(chosen))
-	for _, c := range chosen {
-		v := c.Item
-		a := active[c.Name]
-		before := charts[c.Name]
-		v.Span = span
-		v.Grants = a.grants
-		v.Refusals = a.refusals
-		v.Denials = a.denials
-		v.Cost = a.cost
+func (m *Monitor) extendCharts(tick Tick, chosen []Ranked[point], active map[string]activity) {
+	for i := range chosen {
+		p, a := &chosen[i].Item, active[chosen[i].Name]
+		p.Grants = a.grants
+		p.Refusals = a.refusals
+		p.Denials = a.denials
+		p.cost = a.cost
 		if n := len(a.waits); n > 0 {
 			slices.Sort(a.waits)
-			v.WaitP50, v.WaitP99 = a.waits[n/2], a.waits[n*99/100]
+			p.WaitP50, p.WaitP99 = a.waits[n/2], a.waits[n*99/100]
 		}
-		kept := before[max(0, len(before)+1-SamplesMax):]
-		next[c.Name] = append(kept, v) // This needs no lock, since it writes past the end of any reader's slice.
 	}
+	next := m.currentCharts().extended(tick, chosen, cmp.Or(m.cfg.ChartBytes, math.MaxInt))
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.charts = next
