@@ -185,6 +185,11 @@ func (s *State) admit(a *Acquire, size int) *Error {
 			break
 		}
 	}
+	for range itemsPerSlice { // The user's own idle names go only if the request would be refused otherwise.
+		if q.Admits(user, size) || !s.forgetLongestIdle(a) {
+			break
+		}
+	}
 	return q.CheckMemory(user, size)
 }
 
@@ -229,16 +234,22 @@ func (s *State) isNewName(sem *semaphore) bool {
 		s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
 }
 
-// makeRoomForSemaphores returns an error unless user may create n more semaphores by using them. To make room it evicts
-// idle semaphores of templates, except those in needed.
-func (s *State) makeRoomForSemaphores(user string, n int, needed []*semaphore) *Error {
+// makeRoomForSemaphores returns an error unless the user of a may create n more semaphores by using them. To make room
+// it evicts idle semaphores of templates, except those in needed. As a last resort it forgets one of the user's own
+// names for each new one. That leaves the total as it is, so it also works while other users are in the reserve.
+func (s *State) makeRoomForSemaphores(a *Acquire, n int, needed []*semaphore) *Error {
 	q := &s.created
-	for n > 0 && q.Used()+s.idle.Used()+n > q.Limit {
+	forgotten := 0
+	for forgotten < n && q.Used()+s.idle.Used()+n > q.Limit {
 		if s.evict(needed) {
 			continue
 		}
-		if overload.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(user)) {
+		if overload.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(a.Holder.Principal)) {
 			break
+		}
+		if s.forgetLongestIdle(a) {
+			forgotten++
+			continue
 		}
 		return &Error{
 			Kind: ErrTooMany.Kind,

@@ -155,7 +155,7 @@ func TestALongQueueKeepsItsRateForExactlyOneSecond(t *testing.T) {
 	w.expectRateAndLimit("a first limit within the next second", "api", perDay(3), 7)
 }
 
-// There is room for eight semaphores, so a user with four others gets no rate for a further one.
+// There is room for eight semaphores, so a user with four other rates gets no rate for a further one.
 func TestAFirstRateNeedsLessThanHalfOfTheSemaphoresBesidesItsOwn(t *testing.T) {
 	for others, want := range map[int]*Error{3: nil, 4: ErrTooMany} {
 		for kind, prepare := range map[string]func(*workload){
@@ -171,11 +171,59 @@ func TestAFirstRateNeedsLessThanHalfOfTheSemaphoresBesidesItsOwn(t *testing.T) {
 			w.state = New(8)
 			w.consumeAt("of bob", "bob", 0, withLimit)
 			for i := range others {
-				w.consumeAt(fmt.Sprint("n", i), "anna", 0, withLimit)
+				w.consumeAt(fmt.Sprint("n", i), "anna", 5)
 			}
 			prepare(w)
 
 			w.expectKind(fmt.Sprintf("%s beside %d others", kind, others), w.consumeAt("t/1", "anna", 5), want)
+		}
+	}
+}
+
+func TestLocksAndLeasesTakeNoneOfTheRoomForRates(t *testing.T) {
+	w := newWorkload(t)
+	w.state = New(40)
+	w.state.LimitMemory(150_000)
+	for i := range 35 {
+		w.expectKind("a lock", w.consumeAt(fmt.Sprint("order/", i), "anna", 0, withLimit, asLease), nil)
+	}
+
+	w.expectKind("a rate", w.consumeAt("sms", "anna", 5), nil)
+
+	if got := w.state.RateRoomUsed(w.now); len(got) != 0 {
+		t.Errorf("got %v, want no user who is short of room", got)
+	}
+}
+
+func TestTheRoomForRatesFollowsANameThroughEachChange(t *testing.T) {
+	w := newWorkload(t)
+	for _, step := range []struct {
+		name string
+		do   func()
+		// counted is the user whose room the name takes afterwards, if any.
+		counted string
+	}{
+		{"a lock", func() { w.consumeAt("api", "anna", 0, withLimit) }, ""},
+		{"its first rate", func() { w.consumeAt("api", "anna", 5) }, "anna"},
+		{"a failover", w.failover, "anna"},
+		{"a declaration", func() { w.mustDeclare("api", definitionWithRate(perDay(9))) }, ""},
+		{"undeclare", func() { w.mustUndeclare("api") }, "anna"},
+		{"an adoption", func() { w.consumeAt("api", "bob", 5) }, "bob"},
+		{"a template", func() { w.define("ap*", definitionWithRate(perDay(9))) }, ""},
+		{"the end of the template", func() { w.mustDeleteTemplate("ap*") }, ""},
+		{"a new name", func() { w.consumeAt("api", "anna", 5) }, "anna"},
+		{"its expiry", func() { w.run(24 * time.Hour) }, ""},
+	} {
+		step.do()
+
+		var wantNames, wantBytes int
+		if step.counted != "" {
+			wantNames, wantBytes = 1, w.state.footprint(w.mustFind("api"))
+		}
+		names, bytes := w.state.rateNames.Status(), w.state.rateMemory.Status()
+		if names.Used != wantNames || bytes.Used != wantBytes || names.Heaviest != step.counted {
+			t.Errorf("after %s: got %d names of %q with %d bytes, want %d of %q with %d",
+				step.name, names.Used, names.Heaviest, bytes.Used, wantNames, step.counted, wantBytes)
 		}
 	}
 }
@@ -192,7 +240,7 @@ func TestAFirstRateNeedsLessThanHalfOfTheMemory(t *testing.T) {
 	for used, want := range map[int]*Error{limit/2 - 1: nil, limit / 2: ErrTooMany} {
 		w := newWorkload(t)
 		w.state.LimitMemory(limit)
-		w.state.memory.Charge("anna", used)
+		w.state.rateMemory.Charge("anna", used)
 
 		w.expectKind(fmt.Sprint("with ", used, " bytes"), w.consumeAt("sms", "anna", 5), want)
 	}

@@ -126,6 +126,8 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	sem.editedInBatch = s.Batch() + 1
 	sem.observed = s.observationCounter(sem.observed, d.ObserveOnly && sem.template == "")
 	sem.memory.Resize(s.footprint(sem))
+	s.countCreated(sem)
+	s.unlistIdle(sem) // The alarm below lists sem again if callers still define it.
 	sem.pool.Define(d.LimitsOrNone().Slots, d.LimitsOrNone().DisabledSlots)
 	s.defineBudgets(sem)
 	if regroup {

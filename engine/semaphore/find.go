@@ -73,7 +73,7 @@ func (s *State) findOrCreate(name, user string) (*semaphore, error) {
 	if sem == nil || ValidName(name) != nil {
 		return nil, unknownSemaphore(name)
 	}
-	if err := s.makeRoomForSemaphores(user, 1, nil); err != nil {
+	if err := s.makeRoomForSemaphores(&Acquire{Holder: Holder{Principal: user}}, 1, nil); err != nil {
 		return nil, err
 	}
 	sem.creator = user

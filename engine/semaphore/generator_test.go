@@ -596,7 +596,7 @@ func (g *generator) checkNothingIsLeft() {
 	}
 	inMaps := len(s.requests) + len(s.keys) + len(s.calls) + len(s.firstIDs) + len(s.groups) + len(s.subqueues)
 	inTrees := s.leases.Len() + s.revoked.Len() + s.ttls.Len() + s.templates.evictable.Len()
-	if inMaps+inTrees > 0 {
+	if inMaps+inTrees+len(s.idleLists) > 0 {
 		g.Fatalf("an index is not empty: %+v", s)
 	}
 }

@@ -89,11 +89,21 @@ func (s *State) unload(sem *semaphore) {
 // countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be
 // unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
 func (s *State) countCreated(sem *semaphore) {
-	q := &s.created
+	names, memory := s.quotasOf(sem)
 	if s.unloadable(sem) && !sem.mustStayLoaded() {
-		q = &s.idle
+		names = &s.idle
 	}
-	overload.Move(&sem.created, q)
+	overload.Move(&sem.created, names)
+	overload.Move(&sem.memory, memory)
+}
+
+// quotasOf returns the quotas that count sem and its bytes. A name with a rate counts in the room for rates, unless a
+// declaration or a template defines it.
+func (s *State) quotasOf(sem *semaphore) (names, memory *Quota) {
+	if !sem.declared && sem.template == "" && sem.def.HasBudgets() {
+		return &s.rateNames, &s.rateMemory
+	}
+	return &s.created, &s.memory
 }
 
 // evictableAt returns from when on an idle semaphore of a template may be dropped.
@@ -110,9 +120,10 @@ func evictedBefore(a, b *semaphore) bool {
 }
 
 // offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off
-// that list when it is used again, so evict checks each entry.
+// that list when it is used again, so evict checks each entry. A semaphore of callers goes to listIdle instead.
 func (s *State) offerForEviction(sem *semaphore) {
 	s.countCreated(sem)
+	s.listIdle(sem)
 	if sem.template == "" || sem.mustStayLoaded() {
 		return
 	}

@@ -45,3 +45,36 @@ func TestARevisionOfADeletedDefinitionNeverMatchesTheNextOne(t *testing.T) {
 		}
 	}
 }
+
+// A client has read a revision of db, which an operator then undeclares. Whatever becomes of db afterwards, it must not
+// begin at revision 1 again, or the client's conditional change would sooner or later overwrite a newer definition.
+func TestTheRevisionOfAnUndeclaredNameDoesNotBeginAgain(t *testing.T) {
+	for name, remove := range map[string]func(*workload){
+		"it expires": func(w *workload) { w.run(2 * UnusedKept) },
+		"it is adopted, and expires": func(w *workload) {
+			w.useLocks("anna", "db")
+			w.run(2 * UnusedKept)
+		},
+		"it is adopted, and forgotten early": func(w *workload) { w.useLocks("anna", "db", "other") },
+		"it expires under the next leader": func(w *workload) {
+			w.failover()
+			w.run(2 * UnusedKept)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkloadWithRoomFor(t, 1)
+			w.mustDeclare("db", Definition{Limit: 1})
+			undeclared := w.mustUndeclare("db")
+			remove(w)
+			if _, exists := w.state.semaphores.Get("db"); exists {
+				t.Fatal("db still exists, want it gone")
+			}
+
+			w.useLocks("anna", "db")
+
+			if got := w.mustFind("db").rev; got <= undeclared.Rev {
+				t.Errorf("got the revision %d, want more than %d", got, undeclared.Rev)
+			}
+		})
+	}
+}

@@ -78,6 +78,10 @@ type State struct {
 	created Quota
 	// idle counts the semaphores of templates that can be dropped from memory at any time. See countCreated.
 	idle Quota
+	// rateNames and rateMemory are the parts of created and memory that names with a rate take. See quotasOf.
+	rateNames, rateMemory Quota
+	// idleLists has the names that may be forgotten early, by their creator. No list is empty.
+	idleLists map[idleKey]*idleList
 	// namedRateAt has the users who are running out of room for names with a rate, and when each last asked for such a
 	// name. See RateRoomUsed.
 	namedRateAt map[string]time.Duration
@@ -163,6 +167,9 @@ func New(maxCreated int) *State {
 	s.deletedRevs = map[string]int64{}
 	s.replacedRates = map[namedRate]time.Duration{}
 	s.namedRateAt = map[string]time.Duration{}
+	s.idleLists = map[idleKey]*idleList{}
+	s.rateNames = overload.PartOf(&s.created)
+	s.rateMemory = overload.PartOf(&s.memory)
 	s.tombstoneMemory = overload.PartOf(&s.memory)
 	s.balances = overload.PartOf(&s.memory)
 	s.tombstones = tombstone.NewSet(&s.tombstoneMemory, s.changes.set)

@@ -1,0 +1,226 @@
+package semaphore
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+)
+
+// quickRate refills a call in a millisecond.
+var quickRate = Budget{Amount: 1000, Per: time.Second}
+
+func newWorkloadWithRoomFor(t *testing.T, names int) *workload {
+	w := newWorkload(t)
+	w.state = New(names)
+	w.auditsEachStep = true
+	return w
+}
+
+// useLocks has a user take and release each lock, a second apart.
+func (w *workload) useLocks(user string, names ...string) {
+	w.Helper()
+	for _, name := range names {
+		e := w.consumeAt(name, user, 0, withLimit, asLease)
+		if e.Granted == nil {
+			w.Fatalf("%s: got %+v, want a grant", name, e)
+		}
+		w.release(e.Granted, Usage{})
+		w.run(time.Second)
+	}
+}
+
+func (w *workload) expectNames(want ...string) {
+	w.Helper()
+	if got := w.state.semaphores.Keys(); !slices.Equal(got, want) {
+		w.Errorf("got the semaphores %q, want %q", got, want)
+	}
+}
+
+func TestANewNameForgetsTheLongestIdleNameOfItsUser(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 4)
+	w.useLocks("bob", "of bob")
+	w.useLocks("anna", "a")
+	w.consumeAt("b", "anna", 0, withLimit, naming(quickRate))
+	w.run(time.Second)
+	w.useLocks("anna", "c", "a")
+
+	w.useLocks("anna", "d")
+	w.expectNames("a", "c", "d", "of bob")
+
+	w.useLocks("anna", "e")
+	w.expectNames("a", "d", "e", "of bob")
+
+	w.failover()
+	w.useLocks("anna", "e", "a", "f")
+	w.expectNames("a", "e", "f", "of bob")
+}
+
+// Each case makes the name old. anna then holds a lock, which takes the rest of the room, and asks for a new name.
+func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
+	creating := func(d Definition) func(*Acquire) {
+		return func(a *Acquire) { a.Limit, a.Create = d.Limit, &d }
+	}
+	forASecond := func(a *Acquire) { a.TTL = time.Second }
+	expireWithARate := func(w *workload) {
+		w.consumeAt("old", "anna", 0, withLimit, naming(quickRate), asLease, forASecond)
+		w.run(2 * time.Second)
+	}
+	for name, c := range map[string]struct {
+		prepare func(*workload)
+		// freeAfter is when old may be forgotten, or 0 if not within the test.
+		freeAfter time.Duration
+	}{
+		"held": {func(w *workload) {
+			w.useLocks("anna", "old")
+			w.consumeAt("old", "anna", 0, asLease)
+		}, 31 * time.Second},
+		"awaited": {func(w *workload) {
+			w.useLocks("anna", "old")
+			w.define("gate", Definition{Limit: 1, Paused: true})
+			w.consumeAt("old", "bob", 0, asLease, func(a *Acquire) {
+				a.Wants, a.Wait = append(a.Wants, Want{Semaphore: "gate", Permits: 1}), time.Minute
+			})
+		}, time.Minute},
+		"awaited under the last leader": {func(w *workload) {
+			lease := w.consumeAt("old", "anna", 0, withLimit, asLease).Granted
+			w.consumeAt("old", "anna", 0, asLease, func(a *Acquire) { a.Wait = time.Minute })
+			w.failover()
+			w.release(lease, Usage{})
+		}, ReturnMax},
+		"cooling": {func(w *workload) {
+			w.consumeAt("old", "anna", 0, creating(Definition{Limit: 1, MinHold: time.Minute}))
+		}, time.Minute},
+		"spent": {func(w *workload) {
+			w.consumeAt("old", "anna", 0, withLimit, naming(Budget{Amount: 1, Per: time.Minute}))
+		}, time.Minute},
+		"usage may be reported": {expireWithARate, EndedKept},
+		"usage may be reported to the next leader": {func(w *workload) {
+			expireWithARate(w)
+			w.failover()
+		}, EndedKept},
+		"paused": {func(w *workload) { w.consumeAt("old", "anna", 0, creating(Definition{Limit: 1, Paused: true})) }, 0},
+		"undeclared": {func(w *workload) {
+			w.useLocks("anna", "old")
+			w.mustDeclare("old", Definition{Limit: 2})
+			w.mustUndeclare("old")
+		}, 0},
+		"of another user": {func(w *workload) { w.useLocks("bob", "old") }, 0},
+		"of another realm": {func(w *workload) {
+			w.consumeAt("old", "anna", 0, withLimit, func(a *Acquire) { a.Holder.Realm = "shop" })
+		}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkloadWithRoomFor(t, 2)
+			c.prepare(w)
+			w.consumeAt("busy", "anna", 0, withLimit, asLease, func(a *Acquire) { a.TTL = time.Hour })
+
+			w.expectKind("a new name", w.consumeAt("new", "anna", 0, withLimit), ErrTooMany)
+
+			if c.freeAfter > 0 {
+				w.run(c.freeAfter)
+				w.expectKind("a new name afterwards", w.consumeAt("new", "anna", 0, withLimit), nil)
+			}
+		})
+	}
+}
+
+func TestAnIdleNameThatIsThenDeclaredIsNotForgotten(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 1)
+	w.useLocks("anna", "declared")
+	w.define("declared", Definition{Limit: 1})
+
+	w.useLocks("anna", "a", "b")
+
+	w.expectNames("b", "declared")
+}
+
+func TestARequestForgetsNoNameThatItWants(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 3)
+	w.useLocks("anna", "a", "b", "c")
+
+	e := w.consumeAt("a", "anna", 0, withLimit, func(a *Acquire) {
+		a.Wants = append(a.Wants, Want{Semaphore: "d", Permits: 1}, Want{Semaphore: "e", Permits: 1})
+	})
+
+	w.expectKind("one known and two new names", e, nil)
+	w.expectNames("a", "d", "e")
+}
+
+// Beyond the limit of 16 there is a reserve of 2.
+func TestAUserOfTheReserveLosesNoNameAndCostsTheOthersNone(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 16)
+	for i := range 16 {
+		w.useLocks("anna", fmt.Sprint("n", i))
+	}
+
+	w.useLocks("bob", "of bob")
+	w.useLocks("anna", "new")
+
+	if anna, bob := w.state.created.UsedBy("anna"), w.state.created.UsedBy("bob"); anna != 16 || bob != 1 {
+		t.Errorf("got %d names of anna and %d of bob, want 16 and 1", anna, bob)
+	}
+}
+
+func TestANewRateForgetsANameWhoseRateHasRefilled(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 6)
+	w.useLocks("anna", "lock")
+	w.consumeAt("spent", "anna", 5)
+	w.consumeAt("with a limit", "anna", 0, withLimit, naming(quickRate))
+	w.consumeAt("without a limit", "anna", 0, naming(quickRate))
+	w.run(time.Second)
+
+	w.expectKind("a new name", w.consumeAt("new", "anna", 5), nil)
+	w.expectNames("lock", "new", "spent", "without a limit")
+
+	w.expectKind("the first rate of a lock", w.consumeAt("lock", "anna", 5), nil)
+	w.expectNames("lock", "new", "spent")
+
+	w.expectKind("a further name", w.consumeAt("further", "anna", 5), ErrTooMany)
+}
+
+func TestIdleNamesThatFillTheMemoryAreForgotten(t *testing.T) {
+	const limit = 100_000
+	w := newWorkload(t)
+	w.state.LimitMemory(limit)
+	w.useLocks("bob", "of bob")
+
+	for i := range 3 * limit / semaphoreBytes {
+		w.useLocks("anna", fmt.Sprint("n", i))
+	}
+
+	w.mustFind("of bob")
+	w.expectKind("a rate beside the locks", w.consumeAt("sms", "anna", 5), nil)
+	if used := w.state.memory.Used(); used > limit+semaphoreBytes {
+		t.Errorf("got %d bytes in use, want at most one semaphore more than %d", used, limit)
+	}
+}
+
+// BenchmarkNewNames makes a name for each call, ten a second, so that the names expire as quickly as they come. With
+// little room, each new name forgets another instead.
+func BenchmarkNewNames(b *testing.B) {
+	for name, c := range map[string]struct {
+		room int
+		a    Acquire
+	}{
+		"locks":                {100_000, Acquire{Limit: 1}},
+		"rates":                {100_000, Acquire{Rate: &quickRate}},
+		"locks that lack room": {10_000, Acquire{Limit: 1}},
+	} {
+		b.Run(name, func(b *testing.B) {
+			s, now, a := New(c.room), time.Duration(0), c.a
+			a.Consume = true
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				now += 100 * time.Millisecond
+				a.ID = strconv.Itoa(i)
+				a.Wants = []Want{{Semaphore: a.ID, Permits: 1}}
+				s.Acquire(now, a)
+				if _, events := s.Take(); events[0].Granted == nil {
+					b.Fatalf("the consume got %+v, want a grant", events[0])
+				}
+			}
+		})
+	}
+}

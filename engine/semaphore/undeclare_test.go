@@ -1,0 +1,58 @@
+package semaphore
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// adopt_test.go compares adoption with a model. This file has the rules of Undeclare that the model leaves out.
+
+func (w *workload) mustDeclare(name string, d Definition) Semaphore {
+	w.Helper()
+	sem, _, err := w.state.Put(w.now, time.Time{}, name, d, Condition{}, "admin")
+	testenv.NoError(w.T, err)
+	return sem
+}
+
+func (w *workload) mustUndeclare(name string) Semaphore {
+	w.Helper()
+	sem, err := w.state.Undeclare(w.now, time.Unix(1, 0), name, Condition{}, "ops")
+	testenv.NoError(w.T, err)
+	return sem
+}
+
+func TestUndeclareRecordsItsOperatorAndOnlyThatOperatorMayRetryIt(t *testing.T) {
+	w := newWorkload(t)
+	read := Condition{IfRev: w.mustDeclare("db", Definition{Limit: 1}).Rev}
+	w.mustUndeclare("db")
+	w.failover()
+
+	retried, retryErr := w.state.Undeclare(w.now, time.Unix(2, 0), "db", read, "ops")
+	_, otherErr := w.state.Undeclare(w.now, time.Unix(2, 0), "db", read, "other")
+
+	if retryErr != nil || retried.ChangedBy != "ops" || retried.ChangedAt.Unix() != 1 {
+		t.Errorf("the retry got a change by %q at %d and the error %v, want the first change, by ops at 1",
+			retried.ChangedBy, retried.ChangedAt.Unix(), retryErr)
+	}
+	if !errors.Is(otherErr, ErrRevMismatch) {
+		t.Errorf("another operator got %v, want ErrRevMismatch", otherErr)
+	}
+}
+
+// A leader of storage format 2 could not take the rate over.
+func TestAWaiterAdoptsNoRateThatTheClusterCannotStore(t *testing.T) {
+	w := newWorkload(t)
+	w.state.SetFormat(2)
+	w.mustDeclare("db", Definition{Limit: 1})
+	w.consumeAt("db", "anna", 0, asLease)
+	w.consumeAt("db", "anna", 5, asLease, withLimit, func(a *Acquire) { a.Wait = time.Minute })
+
+	sem := w.mustUndeclare("db")
+
+	if sem.Status.Waiting != 1 || sem.Definition.HasBudgets() {
+		t.Errorf("got %d waiters and the budgets %+v, want 1 and none", sem.Status.Waiting, sem.Definition.Limits)
+	}
+}
