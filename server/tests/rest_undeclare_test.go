@@ -58,3 +58,19 @@ func TestUndeclareAndTheWarningsAboutCallersRespectScopes(t *testing.T) {
 	assert.Contains(t, warned, "allows more than callers have named")
 	assert.Lacks(t, warned, "secret")
 }
+
+func TestWhyTellsAReaderWhatTheWaitersNameButNotTheCommands(t *testing.T) {
+	t.Parallel()
+	s, _ := servertest.ServeTokens(t)
+	var made operator.SignedToken
+	assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", "/v1/tokens", `{"name":"r","scopes":["read"]}`, ops), &made)
+	s.ExpectStatus(200, "PUT", db, "limit=1", ops)
+	s.ExpectStatus(200, "POST", db+"/acquire", "ttl=1h", ops)
+	s.ExpectStatus(423, "POST", db+"/acquire", "limit=4&wait=0&stay=10m&ttl=1h&key=k", ops)
+	s.ExpectStatus(200, "POST", db+"/undeclare", "", ops)
+
+	answer := s.ExpectStatus(200, "GET", "/v1/why?q=db", "", "Authorization: Bearer "+made.Token)
+
+	assert.Contains(t, answer, "its waiters name the limit 4", "Commands that your token may not run are left out")
+	assert.Lacks(t, answer, "permitd edit")
+}

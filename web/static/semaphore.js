@@ -78,6 +78,7 @@ function Current() {
       </span>`}
     </header>
     ${history && html`<${Denials} of=${history} policy=${d.policy} />`}
+    ${s.status.unadopted && html`<${Unadopted} of=${s.status.unadopted} />`}
     <${Pairs} class="facts" of=${{
       Limit: limitOf(d),
       ...rateFacts(d),
@@ -107,6 +108,16 @@ function Current() {
       ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}
       ${!isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
     </div>`
+}
+
+/**
+ * Unadopted warns that the waiters name another limit or rate than the semaphore has kept from an operator.
+ * @param {{of: {text: string, commands?: string[]}}} props
+ */
+function Unadopted({of: {text, commands}}) {
+  const steps = commands?.map((command, i) => html`${i > 0 && ", then "}<code>${command}</code>`)
+  return html`<p class="unadopted"><${Icon} of="warn" />${` ${text}. `}
+    ${steps && may("operate") && html`To let them adopt it, run ${steps}.`}</p>`
 }
 
 /**

@@ -284,3 +284,25 @@ func TestAnOperatorHandsASemaphoreBackToItsCallers(t *testing.T) {
 	v.click("Close")
 	v.pictures("ownerless")
 }
+
+// The operator has also lowered the limit, so the workers cannot adopt mail.
+func TestTheConsoleSaysWhatTheWaitersOfAnUndeclaredSemaphoreName(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const named = "limit=4&rate=10/s,burst=1&holder=worker"
+	s.mustRequest("PUT", "semaphores/mail", `{"limit":2,"budgets":{"requests":{"rate":"1/100h"}}}`)
+	s.mustRequest("POST", "semaphores/mail/consume", named)
+	s.enqueueWaiters("semaphores/mail/acquire", named+"&wait=10m&ttl=1h", named+"&wait=10m&ttl=1h")
+
+	v := openTab(t, s.url)
+	v.click("mail")
+	v.click("Undeclare…")
+	v.click("Undeclare it")
+	v.waitForText("no request raises the limit or removes the rate; to let them adopt it, run")
+	v.pictures("unadopted-warning")
+	v.click("Close")
+
+	v.waitForText("but its waiters name the limit 4 and the rate 10/1s,burst=1. To let them adopt it, " +
+		"run permitd edit mail --limit=4 --rate=10/1s,burst=1, then permitd undeclare mail.")
+	v.pictures("unadopted")
+}

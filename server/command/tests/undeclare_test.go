@@ -2,6 +2,7 @@ package tests
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -132,4 +133,125 @@ func TestTheAdviceToHandBackRestoresNoLimitOfAnOperator(t *testing.T) {
 	s.expectOutput("undeclare db")
 
 	s.expectExit(0, "", "resize db 1", "run `permitd undeclare db`", "!resize db 5")
+}
+
+// enqueuePoller leaves a request for db in the queue. named has the limit and the rate that it names.
+func (s shell) enqueuePoller(key, named string) {
+	s.Helper()
+	const poll = "/v1/semaphores/db/acquire?wait=0&stay=10m&ttl=1h"
+	response, err := testenv.HTTP.Post(s.url+poll+"&key="+key+"&"+named, "", nil)
+	testenv.NoError(s.T, err)
+	testenv.NoError(s.T, response.Body.Close())
+	expectEqual(s.T, "the status of the poll", response.Status, "423 Locked")
+}
+
+// An operator has slowed db down, and hands it back while its workers wait. They cannot adopt it, so undeclare and why
+// say what they name. Following either must serve them, and leave db to their limit and rate.
+func TestTheAdviceForWaitersThatCannotAdoptServesThem(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		// slowed has the operator's limit and flags, and named the parameters of the workers.
+		slowed, named string
+		says          string
+		// afterwards has parts of the output of permitd get.
+		afterwards []string
+	}{
+		"a lower limit and a lower rate": {
+			"2 --rate 1/300d", "limit=4&rate=1000/s",
+			"db still has the limit 2 and the rate 1/7200h, but its waiters name the limit 4 and the rate 1000/1s",
+			[]string{"limit        4\n", "requests=1000/1s"},
+		},
+		"a limit for a rate": {
+			"1 --rate 9/300d,burst=5", "rate=9/300d,burst=5",
+			"but its waiters name no limit and the rate 9/7200h,burst=5",
+			[]string{"limit        1000000\n", "burst        requests=5\n"},
+		},
+		"a limit in place of a rate": {
+			"1", "rate=9/300d", "has the limit 1 and no rate, but", []string{"limit        1000000\n", "requests=9/"},
+		},
+		"a lower limit": {
+			"1", "limit=4", "but its waiters name the limit 4 and no rate", []string{"limit        4\n"},
+		},
+		"a rate for a limit": {
+			"4 --rate 1/300d", "limit=4", "but its waiters name the limit 4 and no rate", []string{"!requests="},
+		},
+		"a rate in place of a limit": {
+			"--rate 1/300d", "limit=4", "has no limit and the rate", []string{"limit        4\n", "!requests="},
+		},
+	} {
+		for _, way := range []string{"undeclare", "why", "why after a template"} {
+			t.Run(name+"/"+way, func(t *testing.T) {
+				s := newShell(t)
+				slow, handBack, ask := "create db ", "undeclare db", strings.Fields(way)[0]
+				if way == "why after a template" {
+					slow, handBack = "template put d* ", "template rm d* --yes"
+				}
+				s.expectOutput(slow + c.slowed)
+				s.expectOutput("acquire db --ttl 1h")
+				s.enqueuePoller("first", c.named)
+				s.enqueuePoller("second", c.named)
+				s.expectOutput(handBack)
+				s.expectOutput("get db", c.says)
+
+				r := permitd(t, "", ask, "db", "--url", s.url)
+				s.checkOutput(ask, r.out+r.stderr, []string{c.says, "!permitd refill"})
+				_, advice, _ := strings.Cut(r.out+r.stderr, "let them adopt it")
+				advice, _, _ = strings.Cut(advice, "\n")
+				advised, _ := advisedLines(advice)
+				if got := strings.Count(r.out+r.stderr, "let them adopt it"); got != 1 {
+					t.Fatalf("got the advice %d times in %+v, want it once", got, r)
+				}
+				for _, command := range advised {
+					s.expectOutput(command)
+				}
+
+				testenv.AwaitText(t, "in_use       3\n", func() string { return mustRun(t, "get", "db", "--url", s.url) })
+				s.expectOutput("get db", append(c.afterwards, "!an operator", "!waiters name")...)
+			})
+		}
+	}
+}
+
+func TestNothingIsSaidOfWaitersThatNameNothingElseOrAreOverruled(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("create db 1")
+	s.expectOutput("acquire db --ttl 1h")
+	s.enqueuePoller("nothing", "")
+	s.expectOutput("undeclare db", "keeps its limit and rate until", "while anybody holds or waits", "!waiters name")
+	s.expectOutput("edit db --description mine")
+	s.enqueuePoller("same", "limit=1")
+	s.expectOutput("undeclare db", "!waiters name")
+	s.expectOutput("why db", "!waiters name")
+	s.enqueuePoller("more", "limit=2")
+	s.expectOutput("why db", "waiters name the limit 2")
+
+	s.expectOutput("edit db --description ours")
+
+	s.expectOutput("why db", "!waiters name")
+}
+
+func TestWhyAdvisesNoUndeclareThatWouldBeRefused(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("template put d* 1 --ttl 7s")
+	s.expectOutput("acquire db --ttl 1h")
+	s.enqueuePoller("worker", "limit=2")
+	s.expectOutput("template rm d* --yes")
+
+	s.expectOutput("why db", "waiters name the limit 2", "keeps them all until it is idle", "!undeclare")
+}
+
+// A rolling deployment changes the limit in a program from 5 to 3, as the manual describes it.
+func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
+	s := newShell(t)
+	const oldProgram, newProgram = "acquire db --limit 5 --ttl 1h --wait 0", "acquire db --limit 3 --ttl 1h --wait 0"
+	s.expectOutput(oldProgram)
+	refused := permitd(t, "", append(strings.Fields(newProgram), "--url", s.url)...)
+	expectContains(t, "the error", refused.stderr, "must resize the semaphore, as ")
+
+	s.expectOutput("resize db 3")
+	s.expectOutput(oldProgram)
+	s.expectOutput("undeclare db")
+	s.expectOutput(newProgram)
+
+	s.expectOutput("get db", "limit        3\n", "in_use       3\n", "defined_by   its callers\n")
 }

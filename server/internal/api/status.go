@@ -5,6 +5,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -60,6 +61,8 @@ type SemaphoreStatus struct {
 	Pause *Pause `json:"pause,omitempty"`
 	// The semaphore that keeps the first waiter waiting, if your token may read it. Lists of semaphores leave this out.
 	BlockedAt string `json:"blocked_at,omitempty"`
+	// Set if the semaphore has kept a limit or a rate from a declaration or a template, and its waiters name another.
+	Unadopted *Unadopted `json:"unadopted,omitempty"`
 	LimitsStatus
 	DeprecatedStatus
 } //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
@@ -89,9 +92,26 @@ func SemaphoreOf(s *engine.Semaphore) Semaphore {
 			Stalled:          st.Stalled,
 			LimitsStatus:     LimitsStatusOf(s),
 			Pause:            PauseOf(&s.Definition),
+			Unadopted:        unadoptedOf(s),
 			DeprecatedStatus: DeprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
 		},
 	}
+}
+
+// Unadopted says what the waiters of a semaphore name, and how to let them adopt it.
+type Unadopted struct {
+	// What the semaphore has and what its waiters name, for people. Its wording may change.
+	Text string `json:"text"`
+	// The commands that let the waiters adopt it, in order, for a POSIX shell. They may raise the limit. There are none
+	// if the semaphore has settings that callers cannot name.
+	Commands []string `json:"commands,omitempty"`
+}
+
+func unadoptedOf(s *engine.Semaphore) *Unadopted {
+	if u := lint.UnadoptedOf(s); u != nil {
+		return &Unadopted{Text: u.Text, Commands: u.Commands}
+	}
+	return nil
 }
 
 // Pause says who paused a semaphore or a template, when and why.

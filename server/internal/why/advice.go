@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/lint"
 )
 
 // offer adds a to f's actions if the asker has the scope operate. allowed is false if the asker lacks some further
@@ -83,6 +84,24 @@ func (r *reader) commandsFor(id string) (sentences []string) {
 	}
 	remove := cmdline.Format("revoke", name, w.FirstID)
 	return append(sentences, fmt.Sprintf("To remove the request, run `%s`.", remove))
+}
+
+// explainUnadopted says what the waiters name if their semaphore has kept another limit or rate. The commands are not
+// Actions, since they may raise a limit to whatever a caller has named.
+func (r *reader) explainUnadopted(f *finding) {
+	u := lint.UnadoptedOf(f.sem)
+	if u == nil {
+		return
+	}
+	f.say("No declaration or template applies any more. %s.", u.Text)
+	switch {
+	case u.Commands == nil:
+		f.say("It also has settings that callers cannot name, so it keeps them all until it is idle.")
+	case r.asker.May(auth.ScopeOperate) != nil:
+		r.withheld = true
+	default:
+		f.say("To let them adopt it, %s.", lint.RunInTurn(u.Commands))
+	}
 }
 
 func (f *finding) hasShareBudgets() bool {

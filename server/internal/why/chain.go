@@ -11,6 +11,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/server/internal/lint"
 )
 
 // finding is a Step that is being built, with what the reader has looked up for it.
@@ -148,6 +149,9 @@ func (r *reader) examine(w *waiter) *finding {
 	case f.sem.Status.Available < f.Permits[f.Semaphore] && !f.sem.Definition.ObserveOnly:
 		r.explainPermits(f)
 	}
+	if f.next == nil || f.next.BlockedAt != f.Semaphore { // Only the last step at a semaphore says this.
+		r.explainUnadopted(f)
+	}
 	return f
 }
 
@@ -243,7 +247,10 @@ func (r *reader) explainReserved(f *finding) {
 
 func (r *reader) explainBudget(f *finding) {
 	f.sayBudget()
-	r.offerRefill(f, f.Budget, f.Share, f.waiter.OwnBudget)
+	// A refill helps only briefly if the rate itself is left over from an incident.
+	if u := lint.UnadoptedOf(f.sem); u == nil || !u.RateDiffers || u.Commands == nil {
+		r.offerRefill(f, f.Budget, f.Share, f.waiter.OwnBudget)
+	}
 	if f.waiter.ReservedFor != "" {
 		r.explainReserved(f)
 	}
