@@ -13,14 +13,15 @@ from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypedDict, TypeVar, cast
 
-from ._channel import Channel
+from ._channel import Channel, closed_error
 from ._client import AsyncClient, AsyncLease, Client, Lease, _wait
 from ._clock import Duration, now, seconds
 from ._log import warn
-from ._loop import call_later, sleep
-from ._request import Asked, NoPermit, Problem, Request
+from ._loop import sleep
+from ._request import Asked, Problem, Request, ask_like
 from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, rate_limit_headers, whole_seconds
 from ._user_names import User, check_limiter_name, semaphore_of
+from ._watchdog import Call, Watchdog
 
 if sys.version_info >= (3, 11):
     from typing import Unpack
@@ -33,9 +34,6 @@ CONCURRENCY_WAIT = 0.1
 # RETRY_EVERY is the pause after a failed connection, and PROBE_EVERY the pause between probes during an outage.
 RETRY_EVERY = 0.1
 PROBE_EVERY = 0.25
-# An unanswered call is checked every CHECK_EVERY, and at least CHECKS_MIN times before it counts as an outage.
-CHECK_EVERY = 0.125
-CHECKS_MIN = 8
 # LIMITERS_MAX is how many names of limiters are remembered for each client.
 LIMITERS_MAX = 1000
 
@@ -78,6 +76,7 @@ class _SharedState:
     """The state of all limiters with the same client and name, since a handler may make one for each request."""
 
     settings: object
+    watchdogs: dict[Channel, Watchdog] = field(default_factory=dict)
     # probes has a task for each channel that is in an outage.
     probes: dict[Channel, asyncio.Task[None]] = field(default_factory=dict)
     # local_permits has the running requests of a limiter with fail_open, by semaphore and slot. Threads take a slot
@@ -107,38 +106,6 @@ def _check_options(options: Mapping[str, object], taker: str, *further_names: st
         raise TypeError(f"{taker} takes no {min(unknown)}, only {names}")
     if "rate" in options and not (isinstance(options["rate"], str) and options["rate"]):
         raise TypeError(f'rate must be a string such as "100/m", not {options["rate"]!r}')
-
-
-class _Watch:
-    """Ends a request's call when its caller has left, or when no server has answered for unavailable_after.
-
-    It adds up its own intervals, and reads no clock. Say a handler blocks the event loop for 10 s while the answer
-    lies unread in the socket. A timeout would then report an outage, and fail_open would lift the limit."""
-
-    def __init__(self, channel: Channel, asked: Asked, response: Response, unavailable_after: float) -> None:
-        # asked is the latest attempt.
-        self.asked = asked
-        self._channel = channel
-        self._response = response
-        self._unavailable_after = unavailable_after
-        self._interval = min(CHECK_EVERY, unavailable_after / CHECKS_MIN)
-        self._silence = 0.0
-        self._timer = call_later(self._interval, self._check)
-
-    def is_overdue(self) -> bool:
-        return self._silence >= self._unavailable_after
-
-    def stop(self) -> None:
-        self._timer.cancel()
-
-    def _check(self) -> None:
-        self._timer = call_later(self._interval, self._check)
-        is_waiting_its_turn = self.asked.queued and now() < self.asked.deadline
-        self._silence = 0 if is_waiting_its_turn else self._silence + self._interval
-        if self._response.has_caller_left():
-            self._channel.give_up(self.asked, NoPermit("no_permit", "the caller has left"))
-        elif self.is_overdue():
-            self._channel.give_up(self.asked)
 
 
 class _BaseLimiter(Generic[LeaseT]):
@@ -192,16 +159,19 @@ class _BaseLimiter(Generic[LeaseT]):
         self._options: dict[str, Any] = {**options, "wait": wait}
         if concurrency:
             self._options["limit"] = concurrency
-        self._ask(name, self._options)  # This raises for an option that cannot be sent.
+        # _model is never sent. Calls without overrides copy it, so that its options are checked only once.
+        self._model = self._ask(self._options)
         self._state = _shared_state(client, name, (self._options, fail_open, self._unavailable_after))
 
     def _prepare(self, user: User, overrides: CallOptions) -> tuple[Asked, Response]:
         """Returns the call for a request, and the request's response. Raises for a mistake, also during an outage."""
-        options = self._options
+        model = self._model
         if overrides:
             _check_options(overrides, "admit")
-            options = {**options, **overrides}
-        asked = self._ask(semaphore_of(self._name, user), options)
+            model = self._ask({**self._options, **overrides})
+        if self._client._closed:
+            raise closed_error()
+        asked = ask_like(model, semaphore_of(self._name, user), model.wait)
         response = current_response.get()
         if response is None or response.has_ended:
             if self._concurrency:
@@ -209,8 +179,9 @@ class _BaseLimiter(Generic[LeaseT]):
             response = Response()
         return asked, response
 
-    def _ask(self, semaphore: str, options: Mapping[str, object]) -> Asked:
-        return self._client._ask("acquire" if self._concurrency else "consume", semaphore, cast(Request, options))
+    def _ask(self, options: Mapping[str, object]) -> Asked:
+        """Raises TypeError or ValueError for an option that cannot be sent."""
+        return self._client._ask("acquire" if self._concurrency else "consume", self._name, cast(Request, options))
 
     async def _decide(self, asked: Asked, response: Response) -> Admission[LeaseT]:
         channel = self._client._channel(asyncio.get_running_loop())
@@ -229,33 +200,36 @@ class _BaseLimiter(Generic[LeaseT]):
 
     async def _await_grant(self, channel: Channel, asked: Asked, response: Response) -> Asked:
         """Returns the attempt that was granted. It asks again after a failed connection, and with another limit."""
-        watch = _Watch(channel, asked, response, self._unavailable_after)
+        watchdog = self._state.watchdogs.get(channel) or self._new_watchdog(channel)
+        call = Call(asked, response)
+        watchdog.watch(call)
         try:
             while True:
-                watch.asked = asked
+                call.asked = asked
                 try:
                     await channel.acquire(asked)
                     return asked
                 except ConnectionError:
-                    if self._fail_open or watch.is_overdue() or channel in self._state.probes:
+                    if self._fail_open or watchdog.is_overdue(call) or channel in self._state.probes:
                         raise
                     await sleep(RETRY_EVERY)
-                    asked = self._ask_again(asked)
+                    asked = ask_like(asked, asked.semaphore, asked.deadline - now())
                 except Problem as problem:
                     existing = problem.kind == "limit_mismatch" and problem.fields.get("existing")
                     if not existing or asked.message.get("limit") != self._concurrency:
                         raise
                     self._warn_of_old_concurrency(existing)
-                    asked = self._ask_again(asked, limit=existing)
+                    asked = ask_like(asked, asked.semaphore, asked.deadline - now())
+                    asked.message["limit"] = existing
         finally:
-            watch.stop()
+            watchdog.forget(call)
 
-    def _ask_again(self, earlier: Asked, **changes: object) -> Asked:
-        """Returns a new call for what remains of the wait. It has a new key, since the earlier call is cancelled."""
-        options = {name: value for name, value in earlier.message.items() if name not in ("semaphore", "key")}
-        asked = self._ask(earlier.semaphore, {**options, "wait": earlier.deadline - now(), **changes})
-        asked.blocked_loop = earlier.blocked_loop
-        return asked
+    def _new_watchdog(self, channel: Channel) -> Watchdog:
+        watchdogs = self._state.watchdogs
+        for old in list(watchdogs):
+            if old.loop.is_closed():  # Under WSGI, each async view has a loop of its own.
+                watchdogs.pop(old, None)
+        return watchdogs.setdefault(channel, Watchdog(channel, self._unavailable_after))
 
     def _refusal_for(self, problem: Problem) -> Refused | None:
         """Returns None if the problem is a mistake of the program or of its configuration."""

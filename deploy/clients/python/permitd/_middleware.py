@@ -66,10 +66,9 @@ class _ASGIResponse(Response):
 
     async def send(self, message: Any) -> None:
         if message["type"] in ("http.response.start", "websocket.accept"):
-            own = list(message.get("headers") or ())
-            if missing := self.begin(name.decode("latin-1") for name, _ in own):
-                own += _encode(missing)
-            message = {**message, "headers": own}
+            headers = list(message.get("headers") or ())
+            headers += _encode(self.begin([name.decode("latin-1") for name, _ in headers]))
+            message = {**message, "headers": headers}
         else:
             self.check_leases()
         await self._send(message)
