@@ -195,7 +195,7 @@ bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or RO
 	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
 	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/tests
 
-bench-peers: tools ## measure beside Redisson and etcd, which it downloads (needs Maven and Java 17)
+bench-peers: tools ## measure beside Redisson, etcd and web limiters, which it downloads (needs Maven and Java 17)
 	$(GO) run ./deploy/bench -time $(BENCHTIME) peers
 
 help: ## this list
