@@ -93,7 +93,9 @@ var soakRow = row{
 	measure:     (*bench).soak,
 }
 
-func allRows() []row { return slices.Concat(rows, overloadRows, callerRows, []row{soakRow}, peerRows) }
+func allRows() []row {
+	return slices.Concat(rows, overloadRows, callerRows, ordinaryRows, []row{soakRow}, peerRows)
+}
 
 func main() {
 	// The rows start this program again for their child processes: as permitd, as a slow network or as idle holders.
@@ -155,12 +157,14 @@ func (r row) run(length time.Duration) *bench {
 
 // selectRows returns the rows that have these names, or belong to these groups. An unknown name ends the program.
 func selectRows(names []string) (selected []row) {
-	groups := map[string][]row{"quick": rows, "floods": overloadRows, "libraries": callerRows, "peers": peerRows}
+	groups := map[string][]row{
+		"quick": rows, "floods": overloadRows, "libraries": callerRows, "ordinary": ordinaryRows, "peers": peerRows,
+	}
 	for _, r := range allRows() {
 		groups[r.name] = append(groups[r.name], r)
 	}
 	if len(names) == 0 {
-		names = []string{"quick", "floods", "libraries", "soak"}
+		names = []string{"quick", "floods", "libraries", "ordinary", "soak"}
 	}
 	for _, name := range names {
 		if groups[name] == nil {
@@ -174,9 +178,10 @@ func selectRows(names []string) (selected []row) {
 }
 
 func usage() {
-	fmt.Fprint(os.Stderr, `usage: bench [-time 10s] [-holders N] [-callers N] [-threads N] [-program PERMITD] [-old-libraries] [row…]
-quick stands for the rows above the floods, libraries for calls-* and timeouts-*, and peers for those below soak.
-The default is: quick floods libraries soak
+	fmt.Fprint(os.Stderr, `usage: bench [-time 10s] [-holders N] [-callers N] [-threads N] [-program PERMITD]
+             [-old-libraries] [-release 0.N] [row…]
+quick stands for the rows above the floods, libraries for calls-* and timeouts-*, ordinary for ordinary-*,
+and peers for those below soak. The default is: quick floods libraries ordinary soak
 `)
 	for _, r := range allRows() {
 		fmt.Fprintf(os.Stderr, "  %-18s %s\n", r.name, r.description)

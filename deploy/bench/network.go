@@ -140,7 +140,6 @@ func serveDelayed(addr, rtt string) {
 	b := &bench{}
 	delay, err := time.ParseDuration(rtt)
 	b.check(err)
-	dropNothing := func(int, []byte) bool { return false }
 	fmt.Println(b.relay(addr, delay, dropNothing))
 	endWithParent()
 }
@@ -148,6 +147,13 @@ func serveDelayed(addr, rtt string) {
 // relay starts a TCP proxy to addr in this process, and returns its address. The proxy adds the round-trip time rtt,
 // and discards data while drops returns true. drops gets the connection's number, from 0, and its first bytes.
 func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []byte) bool) string {
+	return b.varyingRelay(addr, drops, func() time.Duration { return rtt / 2 })
+}
+
+func dropNothing(int, []byte) bool { return false }
+
+// varyingRelay is like relay, but calls delay for each chunk of either direction. The chunks stay in order.
+func (b *bench) varyingRelay(addr string, drops func(n int, first []byte) bool, delay func() time.Duration) string {
 	l := b.listen()
 	go func() {
 		for n := 0; ; n++ {
@@ -170,7 +176,7 @@ func (b *bench) relay(addr string, rtt time.Duration, drops func(n int, first []
 						_, err = to.Write(data)
 					}
 					return err
-				}, from, func() time.Duration { return rtt / 2 })
+				}, from, delay)
 				_ = to.Close()
 			}
 			go relay(far, near)

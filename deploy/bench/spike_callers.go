@@ -8,8 +8,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"path/filepath"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +18,7 @@ import (
 var oldLibraries = flag.Bool("old-libraries", false, "let the rows calls-* and timeouts-* use the release's libraries")
 
 var callerRows = func() (rows []row) {
-	for _, language := range []string{"go", "python", "js", "java"} {
+	for _, language := range libraries {
 		tries := application{language: language, clients: 1, limit: 50, work: 50, timeout: 3000}
 		manyTry, waits := tries, tries
 		manyTry.clients = 32
@@ -37,21 +35,12 @@ var callerRows = func() (rows []row) {
 	return rows
 }()
 
-const dayMillis = 86_400_000
-
-// application has the arguments of the programs in the folder callers. Its times are milliseconds.
-type application struct {
-	language            string
-	clients, limit      int
-	work, wait, timeout int
-}
-
 // inSpike calls at half of a server's capacity, then at twice that capacity, and then at half again. The application
 // is closed in a second spike.
 func (a application) inSpike(b *bench) {
 	server := b.launch(&process{program: *stormProgram, env: []string{"GOMAXPROCS=1"}}, "serve",
 		b.storeFlags(b.startNodes()))
-	d := b.startApplication(a, server)
+	d := b.startApplication(a, b.librarySource(*oldLibraries), server.url)
 	b.grantsAt(d, 800, 3*time.Second) // This warms the library up.
 	b.throttle(server)
 	capacity := b.triesPerSecond(server)
@@ -91,53 +80,13 @@ func (b *bench) timeoutsBesideWaits(language string) {
 		}
 		server := b.launch(&process{program: *stormProgram}, "serve", b.storeFlags(nodes))
 		a := application{language: language, clients: 1, limit: 1, work: 20, wait: wait, timeout: timeout}
-		d := b.startApplication(a, server)
+		d := b.startApplication(a, b.librarySource(*oldLibraries), server.url)
 		b.grantsAt(d, 400, 3*time.Second) // The queue takes a second to fill.
 		return b.grantsAt(d, 400, 3*time.Second)
 	}
 	withWait, withTimeout := grants(1000, 0), grants(dayMillis, 1000)
 	b.atLeast(0.9, withTimeout/withWait, "x the grants with a wait")
 	b.note = fmt.Sprintf("%.0f beside %.0f grants/s", withTimeout, withWait)
-}
-
-// startApplication builds and starts an application, with the library of the checkout or of the release.
-func (b *bench) startApplication(a application, server *process) *driver {
-	source, callers := b.inCheckout("."), b.inCheckout("deploy/bench/callers")
-	if *oldLibraries {
-		var err error
-		source, err = baseline.Source()
-		b.check(err)
-	}
-	runtimes := b.inCheckout("deploy/clients/.venv/bin")
-	built := filepath.Join(b.TempDir(), "built")
-	var line []string
-	switch a.language {
-	case "go":
-		b.command(source, "go", "build", "-buildvcs=false", "-o", built, callers+"/main.go")
-		line = []string{built}
-	case "python":
-		line = []string{"PYTHONPATH=" + source + "/deploy/clients/python", runtimes + "/python", "-B", callers + "/callers.py"}
-	case "js":
-		line = []string{"LIBRARY=" + source + "/web/static/permitd.js", runtimes + "/node", callers + "/callers.mjs"}
-	case "java":
-		classPath := b.mavenClassPath(source+"/deploy/clients/java", "-Dpermitd.target="+built, "compile")
-		line = []string{"java", "-cp", built + "/classes:" + classPath, callers + "/Callers.java"}
-	}
-	line = append(line, server.url)
-	for _, number := range []int{a.clients, a.limit, a.work, a.wait, a.timeout} {
-		line = append(line, strconv.Itoa(number))
-	}
-	return b.startDriver("env", line...)
-}
-
-// grantsAt has an application make perSecond calls a second for length, and returns its grants a second.
-func (b *bench) grantsAt(d *driver, perSecond float64, length time.Duration) float64 {
-	_, err := fmt.Fprintln(d.in, int(perSecond), length.Milliseconds())
-	b.check(err)
-	var grants float64
-	_, err = fmt.Fscanln(d.out, &grants)
-	b.check(err)
-	return grants / length.Seconds()
 }
 
 // triesPerSecond returns how many tries of a full semaphore a server answers, while each caller awaits its answer.
