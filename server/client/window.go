@@ -13,6 +13,10 @@ package client
 // sends a marker too, which is a ping that the server answers as soon as it has read that far. While requests wait
 // here, a late marker shrinks the window, and a timely one grows it. So it also fits a server that many clients share.
 //
+// A busy program and a slow link delay markers too, and holding requests back would only make their calls fail. So a
+// marker counts as late only if the clock in its pong shows that it was read late. And a delay that remains at the
+// smallest size is the link's.
+//
 // The callers of all methods must hold channel.mu.
 
 import "time"
@@ -31,12 +35,19 @@ const (
 	// While the window has room, a marker is sent only from markerFrom unread requests on, and only every markerEvery.
 	markerFrom  = 16
 	markerEvery = 50 * time.Millisecond
-	// markerLate is the delay of a marker from which the window shrinks, if requests wait for room.
-	markerLate = 100 * time.Millisecond
+	// A marker is late if its delay exceeds markerLate, and the server has read it more than readLate after it was
+	// written. Until a spike has begun, readLateCalm applies instead, which is above the jitter of a bad link.
+	markerLate   = 100 * time.Millisecond
+	readLate     = 50 * time.Millisecond
+	readLateCalm = 500 * time.Millisecond
 	// markerOverdue is the delay from which no request has room until the marker is answered. It is above markerLate,
 	// so that a modest client keeps its window at a server that others flood.
 	markerOverdue = 300 * time.Millisecond
+	// A faster marker lowers excusedDelay by one part in excuseDecay of the difference, so jitter does not undo it.
+	excuseDecay = 8
 )
+
+var markerText = encode(&pingMessage{Type: typePing, Ref: markerRef})
 
 // window limits the requests that the server has not read yet. A request is an acquire or a consume.
 type window struct {
@@ -48,6 +59,8 @@ type window struct {
 	marker marker
 	// fastestPing is the shortest round trip on this connection, which stands for the network's delay.
 	fastestPing time.Duration
+	// excusedDelay is how much longer than fastestPing a marker takes through no fault of the server.
+	excusedDelay time.Duration
 	// unsent has the requests that wait for room, oldest first. Their callers may have left.
 	unsent []*Lease
 	// overrun says that a caller has left before its turn, and that unsent has not been empty since.
@@ -70,9 +83,18 @@ func (w *window) smallestSize() int {
 	return windowMin
 }
 
-// markerDelay returns how much longer than the fastest ping the last marker has taken by now.
+// markerDelay returns how much longer than expected the last marker has taken by now.
 func (w *window) markerDelay(now time.Duration) time.Duration {
-	return now - w.marker.sentAt - w.fastestPing
+	return now - w.marker.sentAt - w.fastestPing - w.excusedDelay
+}
+
+// readDelayMax returns how long the server may take to read a marker. A spike has begun once the window has shrunk, or
+// is too small for all requests.
+func (w *window) readDelayMax() time.Duration {
+	if w.size < windowCalm || w.unread()+len(w.unsent) > windowCalm {
+		return readLate
+	}
+	return readLateCalm
 }
 
 func (w *window) hasRoom(now time.Duration) bool {
@@ -101,21 +123,39 @@ func (ch *channel) noteRead(number int) {
 	}
 }
 
-// handleMarker handles the pong of a marker, and adapts the window's size to the time that it took.
-func (ch *channel) handleMarker() {
-	w := &ch.window
+// handleMarker handles the pong of a marker. A server that has no leader's clock to show is not busy with grants.
+func (ch *channel) handleMarker(m *message) {
 	now := ch.now()
+	var readDelay time.Duration
+	if m.ClockMS > 0 && ch.clock.measuredAt != 0 {
+		readDelay = ch.clock.toLocal(m.clock(), now) - time.Duration(ch.conn.markerWrittenAt.Load())
+	}
+	ch.window.adapt(now, readDelay)
+	ch.window.marker.unanswered = false
+	ch.noteRead(ch.window.marker.follows)
+}
+
+// adapt adapts the window to a marker that is answered now. The server read it readDelay after it was written.
+func (w *window) adapt(now, readDelay time.Duration) {
+	w.fastestPing = min(w.fastestPing, now-w.marker.sentAt)
+	delay := w.markerDelay(now)
+	late := delay > markerLate && readDelay > w.readDelayMax()
+	switch {
+	case delay < 0:
+		w.excusedDelay += delay / excuseDecay
+	case delay > markerLate && readDelay <= readLate: // This program is busy.
+		w.excusedDelay += delay
+	case late && w.size <= w.smallestSize(): // Holding requests back has not helped, so the link is slower.
+		w.excusedDelay += delay
+	}
 	switch {
 	case len(w.unsent) == 0:
 		w.size = windowCalm
-	case w.markerDelay(now) > markerLate:
+	case late:
 		w.size = max(w.smallestSize(), min(w.size, w.unread())/2)
 	default:
-		w.size += w.size / 2
+		w.size = min(windowCalm, w.size+w.size/2)
 	}
-	w.fastestPing = min(w.fastestPing, now-w.marker.sentAt)
-	w.marker.unanswered = false
-	ch.noteRead(w.marker.follows)
 }
 
 // fillWindow sends the requests that have room, and then a marker if one is due.
@@ -134,7 +174,7 @@ func (ch *channel) fillWindow(now time.Duration) {
 	markerDue := w.unread() >= w.size || w.unread() >= markerFrom && now >= w.marker.sentAt+markerEvery
 	if markerDue && !w.marker.unanswered {
 		w.marker = marker{unanswered: true, sentAt: now, follows: w.sent}
-		ch.send(encode(&pingMessage{Type: typePing, Ref: markerRef}))
+		ch.send(markerText)
 	}
 }
 
