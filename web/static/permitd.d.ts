@@ -47,8 +47,8 @@ export interface Request {
   /**
    * Bounds the whole call, connecting included. Default: none. The error has the kind no_permit if a server has the request in its
    * queue by then, or that of a refusal which was being retried; otherwise isUnavailable is true of it. A grant that comes later is given back.
-   * The request leaves the queue a tenth of this time earlier, at most 250 ms, so that no grant comes just as the caller gives up.
-   * In a spike that is a quarter, at most 1 s. The client cannot do that for a signal, so prefer this option to AbortSignal.timeout.
+   * The request leaves a long queue a little earlier, so that no grant comes just as the caller gives up.
+   * The client cannot do that for a signal, so prefer this option to AbortSignal.timeout.
    */
   timeout?: Duration
   /**

@@ -154,7 +154,7 @@ final class Channel implements Liveness.Traffic {
     void receive(Message message) {
         if (Exchanges.answersMarker(message)) {
             // A server without a leader answers markers too. Their pongs must not put off the ping that shows that.
-            exchanges.window().markerAnswered();
+            exchanges.window().markerAnswered(readDelayOf(message));
             return;
         }
         liveness.messageArrived();
@@ -168,6 +168,15 @@ final class Channel implements Liveness.Traffic {
         } else if (!message.has("ref") && grantsById.containsKey(message.text("id"))) {
             grantsById.get(message.text("id")).receive(message);
         }
+    }
+
+    /** Returns how long a marker waited for the server. One without a leader's clock is not busy with grants. */
+    private double readDelayOf(Message markerPong) {
+        if (!markerPong.has("clock_ms")) {
+            return 0;
+        }
+        double readAt = leaderClock.toLocal(markerPong.number("clock_ms"));
+        return readAt - connection.socket().markerWrittenAt();
     }
 
     private void receiveResponse(Message response) {

@@ -17,7 +17,9 @@ final class Exchanges {
             Set.of("waiting", "granted", "consumed", "refused", "error", "released", "cancelled", "pong");
 
     private static final String MARKER_REF = "marker";
-    private static final String MARKER = Message.encode(Map.of("type", "ping", "ref", MARKER_REF));
+
+    /** The ping with which the {@link Window} learns how far the server has read. */
+    static final String MARKER = Message.encode(Map.of("type", "ping", "ref", MARKER_REF));
 
     /**
      * A request without a final response.

@@ -68,9 +68,9 @@ public final class Request {
      * otherwise as {@linkplain PermitdException#isUnavailable unavailable}. A late grant is released. Default: no
      * timeout.
      *
-     * <p>The request leaves the queue a tenth of the timeout earlier, at most 250 ms, so that no grant comes just as
-     * the caller gives up. In a spike that is a quarter, at most 1 s. The client cannot do that for a future's
-     * orTimeout or for an interrupt, so prefer this method or {@link #maxWait} to those.
+     * <p>The request leaves a long queue a little earlier, so that no grant comes just as the caller gives up. The
+     * client cannot do that for a future's orTimeout or for an interrupt, so prefer this method or {@link #maxWait} to
+     * those.
      *
      * @throws IllegalArgumentException if timeout is not positive
      */

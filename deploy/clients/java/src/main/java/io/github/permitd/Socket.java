@@ -43,6 +43,7 @@ final class Socket implements WebSocket.Listener {
     private final Queue<String> outbox = new ArrayDeque<>();
     private final StringBuilder partialFrame = new StringBuilder();
     private boolean writing;
+    private double markerWrittenAt;
     private volatile boolean endIsPlanned;
 
     Socket(EventLoop loop, Owner owner) {
@@ -70,11 +71,24 @@ final class Socket implements WebSocket.Listener {
         }
         WebSocket webSocket = upgraded.join();
         boolean mayJoin = webSocket.getSubprotocol().equals(LINES_PROTOCOL);
-        StringBuilder frame = new StringBuilder(outbox.remove());
+        StringBuilder frame = new StringBuilder(takeMessage());
         while (mayJoin && !outbox.isEmpty() && frame.length() + outbox.peek().length() < MAX_JOINED_CHARS) {
-            frame.append('\n').append(outbox.remove());
+            frame.append('\n').append(takeMessage());
         }
         webSocket.sendText(frame, true).thenRun(() -> loop.execute(this::writeFrame));
+    }
+
+    private String takeMessage() {
+        String text = outbox.remove();
+        if (text.equals(Exchanges.MARKER)) {
+            markerWrittenAt = loop.now();
+        }
+        return text;
+    }
+
+    /** Returns when the last marker left the outbox, where it may have waited for a busy event loop. */
+    double markerWrittenAt() {
+        return markerWrittenAt;
     }
 
     void discardUnsent() {

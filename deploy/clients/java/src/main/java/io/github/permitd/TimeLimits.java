@@ -1,36 +1,91 @@
 package io.github.permitd;
 
 /**
- * The wait and the timeout of one call, which both count from its beginning. See "Ending the wait before the caller
- * leaves" in deploy/clients/PROTOCOL.md.
+ * The wait and the timeout of one call, which both count from its beginning. It belongs to the event loop. See "Ending
+ * the wait before the caller leaves" in deploy/clients/PROTOCOL.md.
  *
  * <p>Say more callers arrive than a lock can serve, and each has a timeout of 1 s. Then the first waiter is always
  * about to leave, and each grant would meet a cancel. So the request asks to wait for only 0.9 s. The {@link Waiter}
- * ignores the refusal at that time, and the call ends at its timeout.
- *
- * @param timeout NEVER if the call has none
+ * ignores the refusal at that time, and the call ends at its timeout. A request that has met a short queue asks again
+ * for the rest of its time instead.
  */
-record TimeLimits(double maxWait, double timeout) {
+final class TimeLimits {
     /** After the end of the wait, a server gets this long to respond. It may look for a leader for 10 s. */
     static final long RESPONSE_TIMEOUT_MS = 15_000;
 
-    /** Returns whether the caller gives up before the server would end the program's own wait. */
-    boolean shortensWait() {
-        return maxWait >= timeout;
+    /** So many requests count as the front of a queue. A request that begins there has met a short queue. */
+    static final int FRONT_SIZE = 10;
+
+    /** What a call does after a refusal. */
+    enum Reaction {
+        /** The refusal is not the end of a shortened wait, so the usual rules apply. */
+        HANDLE_REFUSAL,
+        AWAIT_TIMEOUT,
+        ASK_AGAIN
+    }
+
+    private enum Phase {
+        NOT_QUEUED_YET,
+        MET_LONG_QUEUE,
+        MET_SHORT_QUEUE,
+        USES_ALL_ITS_TIME
+    }
+
+    private final double maxWait;
+    private final double timeout;
+    private Phase phase = Phase.NOT_QUEUED_YET;
+
+    /** The timeout is NEVER if the call has none. */
+    TimeLimits(double maxWait, double timeout) {
+        this.maxWait = maxWait;
+        this.timeout = timeout;
+    }
+
+    double maxWait() {
+        return maxWait;
+    }
+
+    double timeout() {
+        return timeout;
     }
 
     /** Returns the wait to ask the server for. A call that the {@link Window} has held back has a slow server. */
     double serverWait(boolean heldBack) {
-        if (!shortensWait()) {
+        if (!timesOutFirst() || phase == Phase.USES_ALL_ITS_TIME) {
             return maxWait;
         }
         return timeout - (heldBack ? spikeTravelTime(timeout) : travelTime(timeout));
+    }
+
+    /** Notes a response "waiting". Only the first counts, since every waiter gets to the front in the end. */
+    void queued(Message waiting) {
+        if (phase == Phase.NOT_QUEUED_YET) {
+            long ahead = Math.max(waiting.number("ahead"), waiting.number("ahead_total"));
+            phase = ahead < FRONT_SIZE ? Phase.MET_SHORT_QUEUE : Phase.MET_LONG_QUEUE;
+        }
+    }
+
+    /** Notes a refusal of a request that is in the queue, and returns what its call must do. */
+    Reaction refusedInQueue(Message refusal) {
+        if (!timesOutFirst() || !refusal.text("kind").equals("no_permit")) {
+            return Reaction.HANDLE_REFUSAL;
+        }
+        if (phase != Phase.MET_SHORT_QUEUE) {
+            return Reaction.AWAIT_TIMEOUT;
+        }
+        phase = Phase.USES_ALL_ITS_TIME;
+        return Reaction.ASK_AGAIN;
     }
 
     /** Returns whether a response in a spike would come too late for an attempt that is sent after this time. */
     boolean isShortOfTime(double elapsed) {
         double limit = Math.min(timeout, maxWait + RESPONSE_TIMEOUT_MS);
         return elapsed > limit - spikeTravelTime(limit);
+    }
+
+    /** Returns whether the caller gives up before the server would end the program's own wait. */
+    private boolean timesOutFirst() {
+        return maxWait >= timeout;
     }
 
     /** Returns how much of a call's time to set aside for the grant to arrive. */

@@ -1,6 +1,7 @@
 package io.github.permitd;
 
 import com.google.gson.JsonObject;
+import io.github.permitd.TimeLimits.Reaction;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -20,9 +21,6 @@ final class Waiter<R> implements Window.Entry {
     private static final long CANCEL_MS = 86_400_000;
     private static final long SHORT_CANCEL_MS = Validity.GRACE_MS;
     private static final int MANY_WAITERS = 1000;
-
-    /** This many requests count as the front of a queue. */
-    private static final int FRONT_SIZE = 10;
 
     /** A waiter with a place in the queue gives a new server this long, since a new leader keeps that place for 4 s. */
     private static final double PATIENCE_MS = 2500;
@@ -106,7 +104,7 @@ final class Waiter<R> implements Window.Entry {
     }
 
     boolean isAtFront() {
-        return state == State.QUEUED && lastWaiting.number("ahead") < FRONT_SIZE;
+        return state == State.QUEUED && lastWaiting.number("ahead") < TimeLimits.FRONT_SIZE;
     }
 
     /** Returns how long a new server may take to welcome the client, or to respond to this request. */
@@ -195,6 +193,7 @@ final class Waiter<R> implements Window.Entry {
 
     private void queued(Message waiting) {
         state = State.QUEUED;
+        limits.queued(waiting);
         lastWaiting = waiting;
         lastWaitingAt = loop.now();
         refusalsInARow = 0;
@@ -214,10 +213,14 @@ final class Waiter<R> implements Window.Entry {
     }
 
     private void refused(Message refusal) {
-        if (state == State.QUEUED
-                && limits.shortensWait()
-                && refusal.text("kind").equals("no_permit")) {
-            // The call ends at its timeout. Its cancel then removes the place that the server keeps for a key.
+        Reaction reaction = state == State.QUEUED ? limits.refusedInQueue(refusal) : Reaction.HANDLE_REFUSAL;
+        if (reaction == Reaction.ASK_AGAIN) {
+            // The state stays QUEUED, so that the call's timeout is not mistaken for an outage.
+            channel.exchanges().window().sendAgain(this);
+            return;
+        }
+        if (reaction == Reaction.AWAIT_TIMEOUT) {
+            // The cancel at the timeout removes the place that the server keeps for a key.
             return;
         }
         if (request.stays() && refusal.text("kind").equals("no_permit") && !refusal.has("stay_ms")) {

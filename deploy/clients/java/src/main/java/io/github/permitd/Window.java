@@ -14,6 +14,10 @@ import java.util.Queue;
  * <p>A response shows that the server has read a request, but it also waits for the nodes and the policy. So a busy
  * client sends a marker too, which is a ping that the server answers as soon as it has read that far. While requests
  * wait here, a late marker shrinks the window, and a timely one grows it.
+ *
+ * <p>A busy program and a slow link delay markers too, and holding requests back would only make their calls fail. So a
+ * marker counts as late only if the clock in its pong shows that it was read late. And a delay that remains at the
+ * smallest size is the link's.
  */
 final class Window {
     // This is the size outside a spike.
@@ -27,11 +31,17 @@ final class Window {
     private static final int MARKER_FROM = 16;
     private static final long MARKER_INTERVAL_MS = 50;
 
-    /** A marker with a longer delay shrinks the window, if requests wait for room. */
+    // A marker is late if its delay exceeds the first time, and the server has read it more than the second after it
+    // was written. Until a spike has begun, the third applies instead, which is above the jitter of a bad link.
     private static final long MARKER_LATE_MS = 100;
+    private static final long READ_LATE_MS = 50;
+    private static final long READ_LATE_CALM_MS = 500;
 
     /** After this delay, no request has room until the marker is answered. */
     private static final long MARKER_OVERDUE_MS = 300;
+
+    /** A faster marker lowers excusedDelay by one part in so many of the difference, so jitter does not undo it. */
+    private static final int EXCUSE_DECAY = 8;
 
     /** A call whose next attempt needs room. */
     interface Entry {
@@ -70,6 +80,9 @@ final class Window {
     /** The shortest round trip on this connection, which stands for the network's delay. */
     private double fastestPing = Clock.NEVER;
 
+    /** How much longer than fastestPing a marker takes through no fault of the server. */
+    private double excusedDelay;
+
     Window(Clock clock, Runnable markerSender) {
         this.clock = clock;
         this.markerSender = markerSender;
@@ -107,16 +120,26 @@ final class Window {
         fastestPing = Math.min(fastestPing, roundTrip);
     }
 
-    /** Handles the pong of the marker, and adapts the size to the time that it took. */
-    void markerAnswered() {
+    /** Handles the pong of the marker, which the server read readDelay after it was written, and adapts the window. */
+    void markerAnswered(double readDelay) {
+        pingTook(clock.now() - markerSentAt);
+        double delay = markerDelay();
+        long smallestSize = overrun ? MIN_SIZE_OVERRUN : MIN_SIZE;
+        boolean late = delay > MARKER_LATE_MS && readDelay > maxReadDelay();
+        boolean programIsBusy = delay > MARKER_LATE_MS && readDelay <= READ_LATE_MS;
+        boolean linkIsSlower = late && size <= smallestSize;
+        if (delay < 0) {
+            excusedDelay += delay / EXCUSE_DECAY;
+        } else if (programIsBusy || linkIsSlower) {
+            excusedDelay += delay;
+        }
         if (unsent.isEmpty()) {
             size = CALM_SIZE;
-        } else if (markerDelay() > MARKER_LATE_MS) {
-            size = Math.max(overrun ? MIN_SIZE_OVERRUN : MIN_SIZE, Math.min(size, unread()) / 2);
+        } else if (late) {
+            size = Math.max(smallestSize, Math.min(size, unread()) / 2);
         } else {
-            size += size / 2;
+            size = Math.min(CALM_SIZE, size + size / 2);
         }
-        pingTook(clock.now() - markerSentAt);
         awaitingMarker = false;
         readUpTo(lastBeforeMarker);
     }
@@ -130,6 +153,7 @@ final class Window {
         awaitingMarker = false;
         markerSentAt = Clock.LONG_AGO;
         fastestPing = Clock.NEVER;
+        excusedDelay = 0;
     }
 
     /**
@@ -171,9 +195,15 @@ final class Window {
         return full || unread() >= MARKER_FROM && clock.now() >= markerSentAt + MARKER_INTERVAL_MS;
     }
 
-    /** Returns how much longer than the fastest ping the last marker has taken by now. */
+    /** Returns how much longer than expected the last marker has taken by now. */
     private double markerDelay() {
-        return clock.now() - markerSentAt - fastestPing;
+        return clock.now() - markerSentAt - fastestPing - excusedDelay;
+    }
+
+    /** Returns how long the server may take to read a marker. */
+    private long maxReadDelay() {
+        boolean spikeHasBegun = size < CALM_SIZE || unread() + unsent.size() > CALM_SIZE;
+        return spikeHasBegun ? READ_LATE_MS : READ_LATE_CALM_MS;
     }
 
     private long unread() {
