@@ -24,6 +24,9 @@ const (
 	ordinaryLength = 6 * time.Second
 	// ordinaryRate is how many calls arrive each second, unless a row names another number.
 	ordinaryRate = 300
+	// workMillis is how long a caller works. Without work, the next token of a rate of 1/s would be due just at the end
+	// of a timeout of 1 s, and chance would decide.
+	workMillis = 40
 )
 
 // ordinaryLoad is an everyday use of a library.
@@ -65,7 +68,7 @@ var ordinaryLoads = []ordinaryLoad{
 	{name: "jitter", description: "each direction gets 0 to 400 ms of jitter", link: jitteryLink},
 	{name: "failover", description: "the leader freezes; timeout 10 s", timeout: 10 * time.Second, freezesLeader: true},
 	{name: "lone", description: "a lone caller uses up a rate of 1/s; timeout 1 s", timeout: time.Second, calls: paced(1)},
-	{name: "few", description: "4 callers use up a rate of 4/s; timeout 1.05 s", timeout: 1050 * time.Millisecond, calls: paced(4)},
+	{name: "few", description: "4 callers use up a rate of 4/s; timeout 1 s", timeout: time.Second, calls: paced(4)},
 }
 
 var ordinaryRows = func() (rows []row) {
@@ -132,7 +135,7 @@ func (l ordinaryLoad) start(b *bench, language string, old bool) func() tally {
 		server = b.startInMemory()
 	}
 	url, disturb := b.changingLink(server, l.link)
-	a := application{language: language, clients: 1, limit: 5000, work: 10, wait: dayMillis, timeout: 3000}
+	a := application{language: language, clients: 1, limit: 5000, work: workMillis, wait: dayMillis, timeout: 3000}
 	if l.timeout > 0 {
 		a.timeout = int(l.timeout.Milliseconds())
 	}
@@ -214,7 +217,8 @@ func (b *bench) startPacedRuns(old bool) func() tally {
 	program, server := b.permitdProgram(old), b.startInMemory()
 	return func() (ended tally) {
 		for end := time.Now().Add(ordinaryLength); time.Now().Before(end); {
-			run := exec.Command(program, "run", "paced", "--rate", "1/s", "--timeout", "1s", "--url", server.url, "true")
+			run := exec.Command(program, "run", "paced", "--rate", "1/s", "--timeout", "1s", "--url", server.url,
+				"--", "sleep", fmt.Sprint(workMillis/1000.0))
 			if run.Run() == nil {
 				ended.grants++
 			} else {

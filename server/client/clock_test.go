@@ -36,9 +36,12 @@ func (s *script) reconnect() {
 }
 
 // acquire begins a request.
-func (s *script) acquire() *Lease {
+func (s *script) acquire() *Lease { return s.call(waitMax, 0) }
+
+// call begins a request whose caller gives up after patience, or never if that is 0.
+func (s *script) call(wait, patience time.Duration) *Lease {
 	l := &Lease{
-		channel: s.ch, semaphore: "db", request: Request{Wait: waitMax},
+		channel: s.ch, semaphore: "db", request: Request{Wait: wait}, patience: patience,
 		answer: make(chan error, 1), done: make(chan struct{}),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())

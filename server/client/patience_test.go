@@ -120,20 +120,16 @@ func TestASupersedingRequestIsGrantedInTheLastTenthOfItsTimeout(t *testing.T) {
 	})
 }
 
-// The next token comes after 1 s. A call that gives up just then must leave it to the next caller.
-func TestAShortenedWaitForABudgetPaysNothing(t *testing.T) {
+// The next token comes after 1 s, and the shortened wait ends after 0.945 s.
+func TestALoneWaiterUsesAllOfItsTime(t *testing.T) {
 	t.Parallel()
 	inWorld(t, func(w *world) {
 		c := w.client("anna", "a", nil)
 		request := client.Request{Rate: "1/s", Wait: time.Minute, Timeout: 1050 * time.Millisecond}
-		w.must(c.Consume(w.t.Context(), "sms", request))
 
-		_, err := c.Consume(w.t.Context(), "sms", request)
-
-		if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CauseBudget {
-			w.t.Errorf("got %v, want a refusal for the budget", err)
+		for range 4 {
+			w.must(c.Consume(w.t.Context(), "sms", request))
 		}
-		w.must(c.Consume(w.t.Context(), "sms", client.Request{}))
 	})
 }
 

@@ -89,6 +89,7 @@ public final class Callers {
                 counted(clients.get(0).semaphore("paced").consumeAsync(paced))
                         .exceptionally(failure -> null)
                         .join();
+                LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(workMillis));
             }
         };
         List<Thread> threads =

@@ -50,6 +50,7 @@ const orders = {
     await Promise.all(Array.from({length: callers}, async () => {
       while (performance.now() < end) {
         await clients[0].consume("paced", {rate: `${callers}/s`, ...times}).then(() => grants++, () => failures++)
+        await sleep(work)
       }
     }))
   },

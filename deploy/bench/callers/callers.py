@@ -61,6 +61,7 @@ class Application:
                     self.grants += 1
                 except FAILURES:
                     self.failures += 1
+                await asyncio.sleep(self.work)
 
         await asyncio.gather(*(caller() for _ in range(callers)))
 

@@ -6,7 +6,7 @@
 //
 //	arrive 300 5000  For 5 s, 300 callers arrive each second, however slow the answers are. Each acquires the
 //	                 semaphore "work", works, and releases it.
-//	pace 2 5000      For 5 s, 2 callers consume a rate of 2/s again and again.
+//	pace 2 5000      For 5 s, 2 callers consume a rate of 2/s and work, again and again.
 //	queue 5000 40    5,000 jobs begin to wait for 4 permits of "jobs", and each then blocks for 40 ms. They do not count.
 //	lag 20 150       From now on the program is busy. In Go and Java, 20 threads compute. In Python and JavaScript,
 //	                 each round of the event loop blocks for 150 ms.
@@ -118,6 +118,7 @@ func (a *application) pace(callers int64, length time.Duration) {
 			for time.Now().Before(end) {
 				_, err := a.clients[0].Consume(context.Background(), "paced", request)
 				a.count(err)
+				time.Sleep(a.work)
 			}
 		})
 	}

@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
+/** Has the cases that only Java can run. WindowCasesTest has the others. */
 class WindowTest {
     private final VirtualClock clock = new VirtualClock();
     private final List<String> sent = new ArrayList<>();
@@ -15,8 +16,6 @@ class WindowTest {
 
     private final class FakeCall implements Window.Entry {
         private final String name;
-        private boolean left;
-        private boolean shortOfTime;
 
         FakeCall(String name) {
             this.name = name;
@@ -24,12 +23,12 @@ class WindowTest {
 
         @Override
         public boolean hasCallerLeft() {
-            return left;
+            return false;
         }
 
         @Override
         public boolean isShortOfTime() {
-            return shortOfTime;
+            return false;
         }
 
         @Override
@@ -40,98 +39,10 @@ class WindowTest {
     }
 
     @Test
-    void aClientWhoseCallsAreAnsweredSendsNoMarker() {
-        for (int round = 0; round < 200; round++) {
-            submit(15);
-            clock.advance(1000);
-            window.readUpTo(sent.size());
-        }
-
-        assertEquals(3000, sent.size());
-        assertEquals(0, markers);
-    }
-
-    @Test
-    void markersAre50MsApartWhileThereIsRoom() {
-        submit(16);
-        window.markerAnswered();
-        clock.advance(49);
-        submit(16);
-        assertEquals(1, markers);
-
-        clock.advance(1);
-        submit(1);
-
-        assertEquals(2, markers);
-    }
-
-    @Test
-    void aResponseMakesRoomForItsRequestAndAllBeforeIt() {
-        submit(100_000);
-        assertEquals(2048, sent.size());
-
-        window.readUpTo(3);
-        window.readUpTo(2);
-
-        assertEquals(List.of("2048", "2049", "2050"), sent.subList(2048, sent.size()));
-    }
-
-    /** No request gets a response, as with a slow policy. The first marker follows 16 requests. */
-    @Test
-    void timelyMarkersMakeRoomAndGrowTheWindow() {
-        window.pingTook(400);
-        submit(100_000);
-
-        assertEquals(16 + 3072 - 2048, sentAfterMarker(500));
-        assertEquals(4608, sentAfterMarker(500));
-    }
-
-    @Test
-    void lateMarkersHalveTheWindowDownToFourOnceACallerHasLeft() {
-        beginSpike();
-        submit(20);
-        call("left").left = true;
-        submit(100);
-
-        assertEquals(16, sentAfterMarker(0));
-        assertEquals(16, sentAfterMarker(101));
-        assertEquals(8, sentAfterMarker(101));
-        assertEquals(4, sentAfterMarker(101));
-        assertEquals(4, sentAfterMarker(101));
-    }
-
-    @Test
-    void theWindowIsWholeAgainOnceNoCallWaits() {
-        beginSpike();
-        submit(16);
-        window.markerAnswered();
-        sentAfterMarker(200);
-        sent.clear();
-
-        submit(3000);
-
-        assertEquals(2048, sent.size());
-    }
-
-    @Test
-    void aCallThatIsShortOfTimeIsSkippedOnlyBetweenACallerWhoLeftAndTheEndOfTheList() {
-        beginSpike();
-        call("before").shortOfTime = true;
-        call("left").left = true;
-        call("patient");
-        call("skipped").shortOfTime = true;
-        call("last").shortOfTime = true;
-
-        window.markerAnswered();
-
-        assertEquals(List.of("before", "patient", "last"), sent);
-    }
-
-    @Test
     void aNewConnectionKeepsOnlyTheSize() {
         beginSpike();
         submit(100);
-        window.markerAnswered();
+        window.markerAnswered(600);
         sent.clear();
         markers = 0;
 
@@ -172,7 +83,7 @@ class WindowTest {
     private int sentAfterMarker(double millis) {
         int before = sent.size();
         clock.advance(millis);
-        window.markerAnswered();
+        window.markerAnswered(millis);
         return sent.size() - before;
     }
 
@@ -182,9 +93,7 @@ class WindowTest {
         }
     }
 
-    private FakeCall call(String name) {
-        FakeCall call = new FakeCall(name);
-        window.sendWhenRoom(call);
-        return call;
+    private void call(String name) {
+        window.sendWhenRoom(new FakeCall(name));
     }
 }
