@@ -36,13 +36,19 @@ const (
 	markerFrom  = 16
 	markerEvery = 50 * time.Millisecond
 	// A marker is late if its delay exceeds markerLate, and the server has read it more than readLate after it was
-	// written. Until a spike has begun, readLateCalm applies instead, which is above the jitter of a bad link.
+	// written. Outside a spike, readLateCalm applies instead, which is above the jitter of a bad link.
 	markerLate   = 100 * time.Millisecond
-	readLate     = 50 * time.Millisecond
+	readLate     = 25 * time.Millisecond
 	readLateCalm = 500 * time.Millisecond
+	// spikeMemory is how long a spike lasts after a marker has shrunk the window.
+	spikeMemory = 5 * time.Second
 	// markerOverdue is the delay from which no request has room until the marker is answered. It is above markerLate,
 	// so that a modest client keeps its window at a server that others flood.
 	markerOverdue = 300 * time.Millisecond
+	// After futileMax late markers in a row at the smallest size, their delay is excused. Once callers leave, a spike is
+	// more likely than a slow link, so it takes futileMaxOverrun.
+	futileMax        = 3
+	futileMaxOverrun = 12
 	// A faster marker lowers excusedDelay by one part in excuseDecay of the difference, so jitter does not undo it.
 	excuseDecay = 8
 )
@@ -53,6 +59,8 @@ var markerText = encode(&pingMessage{Type: typePing, Ref: markerRef})
 type window struct {
 	// size is the number of requests that may be unread. It outlives a connection, since a spike does too.
 	size int
+	// spikeEnd is spikeMemory after the window last shrank. It outlives a connection too.
+	spikeEnd time.Duration
 	// sent is the number of the last request that was sent, and read that of the last one known to be read.
 	sent, read int
 	// marker is the last marker that was sent.
@@ -61,6 +69,8 @@ type window struct {
 	fastestPing time.Duration
 	// excusedDelay is how much longer than fastestPing a marker takes through no fault of the server.
 	excusedDelay time.Duration
+	// futileMarkers counts the markers in a row that were late although the window had its smallest size.
+	futileMarkers int
 	// unsent has the requests that wait for room, oldest first. Their callers may have left.
 	unsent []*Lease
 	// overrun says that a caller has left before its turn, and that unsent has not been empty since.
@@ -88,15 +98,6 @@ func (w *window) markerDelay(now time.Duration) time.Duration {
 	return now - w.marker.sentAt - w.fastestPing - w.excusedDelay
 }
 
-// readDelayMax returns how long the server may take to read a marker. A spike has begun once the window has shrunk, or
-// is too small for all requests.
-func (w *window) readDelayMax() time.Duration {
-	if w.size < windowCalm || w.unread()+len(w.unsent) > windowCalm {
-		return readLate
-	}
-	return readLateCalm
-}
-
 func (w *window) hasRoom(now time.Duration) bool {
 	overdue := w.marker.unanswered && w.markerDelay(now) > markerOverdue
 	return w.unread() < w.size && !overdue
@@ -104,7 +105,7 @@ func (w *window) hasRoom(now time.Duration) bool {
 
 // reset empties the window at the end of a connection. All requests are resumed over the next one.
 func (w *window) reset() {
-	*w = window{size: w.size, sent: w.sent, read: w.sent, fastestPing: never}
+	*w = window{size: w.size, spikeEnd: w.spikeEnd, sent: w.sent, read: w.sent, fastestPing: never}
 }
 
 // sendWhenRoom sends the first attempt of a request, now or once the server has read enough.
@@ -139,23 +140,37 @@ func (ch *channel) handleMarker(m *message) {
 func (w *window) adapt(now, readDelay time.Duration) {
 	w.fastestPing = min(w.fastestPing, now-w.marker.sentAt)
 	delay := w.markerDelay(now)
-	late := delay > markerLate && readDelay > w.readDelayMax()
-	switch {
-	case delay < 0:
+	slow := delay > markerLate
+	inSpike := now < w.spikeEnd || w.unread()+len(w.unsent) > windowCalm
+	late := slow && (readDelay > readLateCalm || inSpike && readDelay > readLate)
+
+	programIsBusy := slow && !inSpike && readDelay <= readLate
+	linkIsSlower := w.countFutile(late)
+	if programIsBusy || linkIsSlower {
+		w.excusedDelay += delay
+	} else if delay < 0 {
 		w.excusedDelay += delay / excuseDecay
-	case delay > markerLate && readDelay <= readLate: // This program is busy.
-		w.excusedDelay += delay
-	case late && w.size <= w.smallestSize(): // Holding requests back has not helped, so the link is slower.
-		w.excusedDelay += delay
 	}
+
 	switch {
 	case len(w.unsent) == 0:
 		w.size = windowCalm
 	case late:
 		w.size = max(w.smallestSize(), min(w.size, w.unread())/2)
+		w.spikeEnd = now + spikeMemory
 	default:
 		w.size = min(windowCalm, w.size+w.size/2)
 	}
+}
+
+// countFutile counts a marker in futileMarkers, and reports whether holding requests back has proved to be of no use.
+func (w *window) countFutile(late bool) bool {
+	if late && w.size <= w.smallestSize() {
+		w.futileMarkers++
+	} else {
+		w.futileMarkers = 0
+	}
+	return w.futileMarkers >= futileMaxOverrun || w.futileMarkers >= futileMax && !w.overrun
 }
 
 // fillWindow sends the requests that have room, and then a marker if one is due.
@@ -185,9 +200,12 @@ func (w *window) takeOldest() *Lease {
 	if len(w.unsent) == 1 {
 		w.unsent = w.unsent[:0] // Keeping the array saves an allocation for each call of a calm program.
 		w.overrun = false
-	} else {
-		w.unsent = w.unsent[1:]
-		w.overrun = w.overrun || l.withdrawn()
+		return l
+	}
+	w.unsent = w.unsent[1:]
+	if l.withdrawn() && !w.overrun {
+		w.overrun = true
+		w.excusedDelay = 0 // The excuse has not saved the callers, so it may hide a real spike.
 	}
 	return l
 }

@@ -32,10 +32,18 @@ final class Window {
     private static final long MARKER_INTERVAL_MS = 50;
 
     // A marker is late if its delay exceeds the first time, and the server has read it more than the second after it
-    // was written. Until a spike has begun, the third applies instead, which is above the jitter of a bad link.
+    // was written. Outside a spike, the third applies instead, which is above the jitter of a bad link.
     private static final long MARKER_LATE_MS = 100;
-    private static final long READ_LATE_MS = 50;
+    private static final long READ_LATE_MS = 25;
     private static final long READ_LATE_CALM_MS = 500;
+
+    /** A spike lasts this long after a marker has shrunk the window. */
+    private static final long SPIKE_MEMORY_MS = 5000;
+
+    // After so many late markers in a row at the smallest size, their delay is excused. Once callers leave, a spike is
+    // more likely than a slow link, so it takes the second number.
+    private static final int MAX_FUTILE = 3;
+    private static final int MAX_FUTILE_OVERRUN = 12;
 
     /** After this delay, no request has room until the marker is answered. */
     private static final long MARKER_OVERDUE_MS = 300;
@@ -69,6 +77,9 @@ final class Window {
     /** How many requests may be unread. It outlives a connection, since a spike does too. */
     private long size = CALM_SIZE;
 
+    /** The end of the spike, unless the window shrinks again. It outlives a connection too. */
+    private double spikeEnd = Clock.LONG_AGO;
+
     // These are the numbers of the last request that was sent, is known to be read, and went before the last marker.
     private long lastSent;
     private long lastRead;
@@ -82,6 +93,9 @@ final class Window {
 
     /** How much longer than fastestPing a marker takes through no fault of the server. */
     private double excusedDelay;
+
+    /** How many markers in a row were late although the window had its smallest size. */
+    private int futileMarkers;
 
     Window(Clock clock, Runnable markerSender) {
         this.clock = clock;
@@ -124,19 +138,24 @@ final class Window {
     void markerAnswered(double readDelay) {
         pingTook(clock.now() - markerSentAt);
         double delay = markerDelay();
-        long smallestSize = overrun ? MIN_SIZE_OVERRUN : MIN_SIZE;
-        boolean late = delay > MARKER_LATE_MS && readDelay > maxReadDelay();
-        boolean programIsBusy = delay > MARKER_LATE_MS && readDelay <= READ_LATE_MS;
-        boolean linkIsSlower = late && size <= smallestSize;
-        if (delay < 0) {
-            excusedDelay += delay / EXCUSE_DECAY;
-        } else if (programIsBusy || linkIsSlower) {
+        boolean slow = delay > MARKER_LATE_MS;
+        boolean inSpike = clock.now() < spikeEnd || unread() + unsent.size() > CALM_SIZE;
+        boolean late = slow && readDelay > (inSpike ? READ_LATE_MS : READ_LATE_CALM_MS);
+
+        futileMarkers = late && size <= smallestSize() ? futileMarkers + 1 : 0;
+        boolean linkIsSlower = futileMarkers >= (overrun ? MAX_FUTILE_OVERRUN : MAX_FUTILE);
+        boolean programIsBusy = slow && !inSpike && readDelay <= READ_LATE_MS;
+        if (programIsBusy || linkIsSlower) {
             excusedDelay += delay;
+        } else if (delay < 0) {
+            excusedDelay += delay / EXCUSE_DECAY;
         }
+
         if (unsent.isEmpty()) {
             size = CALM_SIZE;
         } else if (late) {
-            size = Math.max(smallestSize, Math.min(size, unread()) / 2);
+            size = Math.max(smallestSize(), Math.min(size, unread()) / 2);
+            spikeEnd = clock.now() + SPIKE_MEMORY_MS;
         } else {
             size = Math.min(CALM_SIZE, size + size / 2);
         }
@@ -144,7 +163,7 @@ final class Window {
         readUpTo(lastBeforeMarker);
     }
 
-    /** Forgets all but the size at the end of a connection. The calls ask again over the next one. */
+    /** Forgets all but the size and the spike at the end of a connection. The calls ask again over the next one. */
     void clear() {
         unsent.clear();
         repeats.clear();
@@ -154,6 +173,7 @@ final class Window {
         markerSentAt = Clock.LONG_AGO;
         fastestPing = Clock.NEVER;
         excusedDelay = 0;
+        futileMarkers = 0;
     }
 
     /**
@@ -172,6 +192,10 @@ final class Window {
         while (repeats.isEmpty() && !unsent.isEmpty() && hasRoom()) {
             Entry call = unsent.remove();
             boolean left = call.hasCallerLeft();
+            if (left && !overrun && !unsent.isEmpty()) {
+                // The excuse has not saved the callers, so it may hide a real spike.
+                excusedDelay = 0;
+            }
             overrun = !unsent.isEmpty() && (overrun || left);
             if (!left && !(overrun && call.isShortOfTime())) {
                 call.sendAttempt();
@@ -200,10 +224,8 @@ final class Window {
         return clock.now() - markerSentAt - fastestPing - excusedDelay;
     }
 
-    /** Returns how long the server may take to read a marker. */
-    private long maxReadDelay() {
-        boolean spikeHasBegun = size < CALM_SIZE || unread() + unsent.size() > CALM_SIZE;
-        return spikeHasBegun ? READ_LATE_MS : READ_LATE_CALM_MS;
+    private long smallestSize() {
+        return overrun ? MIN_SIZE_OVERRUN : MIN_SIZE;
     }
 
     private long unread() {
