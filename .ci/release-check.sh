@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix replay staticcheck newest-go compat sim model-check race chaos mutate"
+steps="build redis-matrix replay staticcheck newest-go ordinary compat sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in
@@ -33,6 +33,7 @@ check() {
 	case $1 in
 	build) make build && serves_without_cgo "$PWD/permitd" ;;
 	replay) replays_exactly ;;
+	ordinary) make bench ROWS=ordinary ;;
 	staticcheck) make lint LANGUAGES=staticcheck ;;
 	newest-go) GOTOOLCHAIN=$newest_go make test-short ;;
 	*) make "$1" ;;

@@ -16,6 +16,20 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
+// Go and Java run these cases among their unit tests.
+func TestThePythonAndJavaScriptWindowsFollowTheSharedCases(t *testing.T) {
+	t.Parallel()
+	for script, interpreter := range map[string]string{"window_cases.py": python, "window_cases.js": node} {
+		t.Run(script, func(t *testing.T) {
+			t.Parallel()
+			testenv.DependOn(t, "testdata/window_cases.txt")
+			if said := succeeds(t, "", nil, interpreter, script); said != "" {
+				t.Errorf("want no output, but the script printed:\n%s", said)
+			}
+		})
+	}
+}
+
 func TestAllClientsMeetASpikeAlike(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
@@ -26,6 +40,7 @@ func TestAllClientsMeetASpikeAlike(t *testing.T) {
 		{"send no held call when they are closed", library | timed, closeInSpike},
 		{"attach and resend before they send held calls", library | timed, reconnectInSpike},
 		{"end the wait before their timeout", 0, shortenWait},
+		{"use all of their time after a short queue", 0, waitOnAfterShortQueue},
 		{"fail at their timeout after a shortened wait", library | timed, failAtTimeout},
 	})
 }
@@ -142,7 +157,7 @@ func holdCallsBack(t *testing.T, a *actor) {
 			got = append(got, fmt.Sprint(server.expect("acquire")["semaphore"]))
 		}
 		server.expect("ping")
-		time.Sleep(server.firstPingMax + 150*time.Millisecond)
+		time.Sleep(server.firstPingMax + 550*time.Millisecond)
 	}
 
 	server.answerMarker()
@@ -156,22 +171,26 @@ func holdCallsBack(t *testing.T, a *actor) {
 	server.closeClient(a)
 }
 
-// When the server reads again, one caller has left, and "late" has less than 1 s of its 4 s left. The last request of
-// the list is sent in any case, and most actors can swap two calls. So a short call separates "late" from "patient".
+// The timeouts of the held calls end 250 ms apart, for a minute. So whenever the server reads again, the four oldest
+// calls that remain are in their last second. Such a call would be sent with a wait that is used up, and so may a
+// single call that is just about to enter that second.
 func skipLateCalls(t *testing.T, a *actor) {
 	server, holder := beginSpike(t, a)
 	leaveBeforeTurn(a, "100ms")
-	late := a.request("anna", "late", request{Timeout: "4000ms"})
-	leaveBeforeTurn(a, "200ms")
-	a.request("anna", "patient", request{Timeout: longTimeout})
-	leaveBeforeTurn(a, "3300ms")
+	for timeout := 4000; timeout < 64_000; timeout += 250 {
+		a.request("anna", "held", request{Timeout: fmt.Sprint(timeout, "ms")})
+	}
+	leaveBeforeTurn(a, "4000ms")
 
 	server.answerMarker()
 
-	if acquire := server.expect("acquire"); acquire["semaphore"] != "patient" {
-		t.Errorf("got %v, want the acquire of patient", acquire)
+	var waits []time.Duration
+	for range 4 {
+		waits = append(waits, waitOf(server.expect("acquire")))
 	}
-	late.failsAs("unavailable")
+	if slices.Sort(waits); waits[1] <= time.Millisecond {
+		t.Errorf("got the waits %v, want at most one that is used up", waits)
+	}
 	a.order(order{Do: "release", As: holder.as})
 	server.closeClient(a)
 }
@@ -208,40 +227,74 @@ func reconnectInSpike(t *testing.T, a *actor) {
 	server.closeClient(a)
 }
 
+// endWait refuses an acquire as a server does at the end of its wait.
+func (d *dialogue) endWait(acquire message) {
+	d.send(message{
+		"type": "refused", "ref": acquire["ref"], "status": http.StatusLocked, "kind": "no_permit",
+		"detail": "no permit of gpu became free",
+	})
+}
+
 // A refusal ends a call immediately if no "waiting" came before it, or if the program's own wait is the shorter time.
 func shortenWait(t *testing.T, a *actor) {
 	server := startDialogue(t, a)
 	for wait, most := range map[string]time.Duration{"": 999750 * time.Millisecond, "500000ms": 500 * time.Second} {
+		began := time.Now()
 		call := a.request("anna", "gpu", request{Wait: wait, Timeout: longTimeout})
 		acquire := server.expect("acquire")
+		least := most - time.Since(began) - time.Millisecond // A client may round down.
 		if wait != "" {
 			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 0})
 		}
-		server.refuse(acquire, http.StatusLocked, "no_permit")
+		server.endWait(acquire)
 
-		call.expect("failed")
-		if got := waitOf(acquire); got > most || got < most-waitTimeout {
-			t.Errorf("with the wait %q: the client sent %v, want at most %v, and little less", wait, got, most)
+		call.failsAs("no_permit")
+		if got := waitOf(acquire); got < least || got > most {
+			t.Errorf("with the wait %q: the client sent %v, want %v to %v", wait, got, least, most)
 		}
 	}
 }
 
-// The cancel is needed, because the server keeps the place of a request with a key after its wait.
+// The program's wait is a day, so the second attempt asks for more than the timeout.
+func waitOnAfterShortQueue(t *testing.T, a *actor) {
+	server := startDialogue(t, a)
+	call := a.request("anna", "gpu", request{Timeout: longTimeout})
+	first := server.expect("acquire")
+	server.send(message{"type": "waiting", "ref": first["ref"], "ahead": 0, "place": "front"})
+
+	server.endWait(first)
+
+	second := server.expect("acquire")
+	if second["call"] != first["call"] || second["place"] != "front" || waitOf(second) < time.Hour {
+		t.Errorf("got %v, want the call %v, the place front, and the program's own wait", second, first["call"])
+	}
+	server.refuse(second, http.StatusConflict, "new_kind")
+	server.send(message{"type": "cancelled", "ref": server.expect("cancel")["ref"]})
+	call.expect("failed")
+}
+
+// The cancel is needed, because the server keeps the place of a request with a key after its wait. After a short queue,
+// the timeout meets a second attempt that has no answer yet, and must not count as an outage.
 func failAtTimeout(t *testing.T, a *actor) {
 	server := startDialogue(t, a)
 	first := a.request("anna", "gpu", request{}) // This call connects, so that the timeout need not cover that.
 	server.refuseNext("acquire", http.StatusConflict, "new_kind")
 	first.failsAs("new_kind")
-	began := time.Now()
 
-	call := a.request("anna", "gpu", request{Key: "job-1", Timeout: "3000ms"})
-	acquire := server.expect("acquire")
-	server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 0, "detail": "all permits are in use"})
-	server.refuse(acquire, http.StatusLocked, "no_permit")
+	for _, ahead := range []int{10, 0} {
+		began := time.Now()
+		call := a.request("anna", "gpu", request{Key: "job-1", Timeout: "3000ms"})
+		acquire := server.expect("acquire")
+		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": ahead, "detail": "all permits are in use"})
+		server.endWait(acquire)
+		if ahead == 0 {
+			server.expect("acquire")
+		}
 
-	e := call.failsAs("no_permit")
-	if took := time.Since(began); took < 2990*time.Millisecond || !strings.Contains(e.Detail, "all permits are in use") {
-		t.Errorf("got %q after %v, want the detail of the message waiting after 3 s", e.Detail, took)
+		e := call.failsAs("no_permit")
+		if took := time.Since(began); took < 2990*time.Millisecond || !strings.Contains(e.Detail, "all permits are in use") {
+			t.Errorf("behind %d: got %q after %v, want the detail of the message waiting after 3 s", ahead, e.Detail, took)
+		}
+		server.send(message{"type": "cancelled", "ref": server.expect("cancel")["ref"]})
 	}
-	server.send(message{"type": "cancelled", "ref": server.expect("cancel")["ref"]})
 }

@@ -12,11 +12,16 @@ from typing import Any
 from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosed
 
+from ._clock import now
 from ._request import encode
 from ._servers import LINES, explain
 
 FRAME_MAX = 4000  # bytes of joined messages; from 4 KB, a frame counts against the user's quota of buffers
 PLANNED = (1009, 1012, 1013, 4401, 4408, 4429)  # close codes after which the server keeps all leases
+# A marker is the ping with which _window.py learns how far the server has read.
+MARKER_REF = "marker"
+MARKER = {"type": "ping", "ref": MARKER_REF}
+_MARKER_TEXT = encode(MARKER)
 
 
 class InvalidResponse(RuntimeError):
@@ -42,6 +47,8 @@ class Socket:
     ) -> None:
         self.features: list[str] = []  # of the server
         self.planned = False  # the server ends the connection on purpose
+        # marker_written_at is when the last marker left the outbox, where it may have waited for a busy event loop.
+        self.marker_written_at = 0.0
         self.tasks: set[asyncio.Task[None]] = set()
         self._dial, self._on_message, self._on_end = dial, on_message, on_end
         self._ws: ClientConnection | None = None
@@ -107,10 +114,16 @@ class Socket:
             self._fail(error)
 
     def _next_frame(self, join: bool) -> str:
-        frame = self._outbox.popleft()
+        frame = self._take_message()
         while self._outbox and join and len(frame) + len(self._outbox[0]) < FRAME_MAX:
-            frame += "\n" + self._outbox.popleft()
+            frame += "\n" + self._take_message()
         return frame
+
+    def _take_message(self) -> str:
+        text = self._outbox.popleft()
+        if text == _MARKER_TEXT:
+            self.marker_written_at = now()
+        return text
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in PLANNED:

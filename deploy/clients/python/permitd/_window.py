@@ -6,6 +6,10 @@ So only a window of requests may be unread by the server. The others wait here, 
 
 An answer shows that the server has read a request, but it also waits for the nodes and the policy. So a busy client
 sends a marker too, which is a ping that the server answers as soon as it has read that far.
+
+A busy program and a slow link delay markers too, and holding requests back would only make their calls fail. So a
+marker counts as late only if the clock in its pong shows that it was read late. And a delay that remains at the
+smallest size is the link's.
 """
 
 import math
@@ -23,8 +27,19 @@ SIZE_MIN_OVERRUN = 4
 # While the window has room, a marker is sent only from MARKER_FROM unread requests on, and only every MARKER_EVERY.
 MARKER_FROM = 16
 MARKER_EVERY = 0.05
-# MARKER_LATE is the delay of a marker from which the window shrinks, if requests wait for room.
+# A marker is late if its delay exceeds MARKER_LATE, and the server has read it more than READ_LATE after it was
+# written. Outside a spike, READ_LATE_CALM applies instead, which is above the jitter of a bad link.
 MARKER_LATE = 0.1
+READ_LATE = 0.025
+READ_LATE_CALM = 0.5
+# SPIKE_MEMORY is how long a spike lasts after a marker has shrunk the window.
+SPIKE_MEMORY = 5.0
+# After FUTILE_MAX late markers in a row at the smallest size, their delay is excused. Once callers leave, a spike is
+# more likely than a slow link, so it takes FUTILE_MAX_OVERRUN.
+FUTILE_MAX = 3
+FUTILE_MAX_OVERRUN = 12
+# A faster marker lowers the excused delay by one part in EXCUSE_DECAY of the difference, so jitter does not undo it.
+EXCUSE_DECAY = 8
 # MARKER_OVERDUE is the delay from which no request has room until the marker is answered.
 MARKER_OVERDUE = 0.3
 
@@ -36,8 +51,9 @@ class Window:
         """send_request must call note_sent if it sends the request."""
         self._send_request = send_request
         self._send_marker = send_marker
-        # _size outlives a connection, since a spike does too.
+        # _size and _spike_end outlive a connection, since a spike does too.
         self._size = SIZE_CALM
+        self._spike_end = -math.inf
         # _sent is the number of the last request that was sent, and _read that of the last one known to be read.
         self._sent = 0
         self.reset()
@@ -54,6 +70,10 @@ class Window:
         self._marker_sent_at = -math.inf
         # _fastest_ping stands for the network's delay.
         self._fastest_ping = math.inf
+        # _excused_delay is how much longer than _fastest_ping a marker takes through no fault of the server.
+        self._excused_delay = 0.0
+        # _futile_markers counts the markers in a row that were late although the window had its smallest size.
+        self._futile_markers = 0
 
     def send_when_room(self, a: Asked) -> None:
         """Sends the first attempt of a request, now or once the server has read enough."""
@@ -74,16 +94,30 @@ class Window:
     def note_round_trip(self, ping_sent_at: float) -> None:
         self._fastest_ping = min(self._fastest_ping, now() - ping_sent_at)
 
-    def note_marker_pong(self) -> None:
-        """Adapts the window's size to the time that the marker took."""
+    def note_marker_pong(self, read_delay: float) -> None:
+        """Adapts the window to a marker that the server read read_delay after it was written."""
+        self.note_round_trip(self._marker_sent_at)
+        delay = self._marker_delay()
+        slow = delay > MARKER_LATE
+        in_spike = now() < self._spike_end or self._unread() + len(self._unsent) > SIZE_CALM
+        late = slow and read_delay > (READ_LATE if in_spike else READ_LATE_CALM)
+        smallest = SIZE_MIN_OVERRUN if self._overrun else SIZE_MIN
+
+        self._futile_markers = self._futile_markers + 1 if late and self._size <= smallest else 0
+        link_is_slower = self._futile_markers >= (FUTILE_MAX_OVERRUN if self._overrun else FUTILE_MAX)
+        program_is_busy = slow and not in_spike and read_delay <= READ_LATE
+        if program_is_busy or link_is_slower:
+            self._excused_delay += delay
+        elif delay < 0:
+            self._excused_delay += delay / EXCUSE_DECAY
+
         if not self._unsent:
             self._size = SIZE_CALM
-        elif self._marker_delay() > MARKER_LATE:
-            smallest = SIZE_MIN_OVERRUN if self._overrun else SIZE_MIN
+        elif late:
             self._size = max(smallest, min(self._size, self._unread()) // 2)
+            self._spike_end = now() + SPIKE_MEMORY
         else:
-            self._size += self._size // 2
-        self.note_round_trip(self._marker_sent_at)
+            self._size = min(SIZE_CALM, self._size + self._size // 2)
         follows = self._marker_follows or 0
         self._marker_follows = None
         self.note_read(follows)
@@ -92,7 +126,7 @@ class Window:
         return self._sent - self._read
 
     def _marker_delay(self) -> float:
-        return now() - self._marker_sent_at - self._fastest_ping
+        return now() - self._marker_sent_at - self._fastest_ping - self._excused_delay
 
     def _has_room(self) -> bool:
         overdue = self._marker_follows is not None and self._marker_delay() > MARKER_OVERDUE
@@ -109,7 +143,10 @@ class Window:
         request that is short of time is not sent either, and ends at its own timeout."""
         while self._unsent and self._has_room():
             a = self._unsent.popleft()
-            self._overrun = bool(self._unsent) and (self._overrun or a.releasing)
+            overrun = bool(self._unsent) and (self._overrun or a.releasing)
+            if overrun and not self._overrun:
+                self._excused_delay = 0  # The excuse has not saved the callers, so it may hide a real spike.
+            self._overrun = overrun
             if not a.releasing and not (self._overrun and a.is_short_of_time()):
                 self._send_request(a)
         if self._marker_follows is None and self._is_marker_due():
