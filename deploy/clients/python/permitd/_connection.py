@@ -18,7 +18,7 @@ from ._patience import FAILOVER_TIME, PATIENCE_MIN
 from ._redial import PAUSE_MIN, Redial
 from ._request import Problem
 from ._servers import Servers
-from ._socket import InvalidResponse, Socket
+from ._socket import MARKER, MARKER_REF, InvalidResponse, Socket
 
 # DIAL_TIMEOUT bounds a dial, including the welcome. A dial may get less time while other servers are untried.
 DIAL_TIMEOUT = 5.0
@@ -26,8 +26,6 @@ DIAL_TIMEOUT = 5.0
 FAILURE_STALE_AFTER = 1.0
 # If a lease cannot wait for a slow dial, the other servers are dialled in parallel after HEDGE_AFTER.
 HEDGE_AFTER = 0.5
-# MARKER_REF is the ref of a marker, which is the ping of _window.py.
-MARKER_REF = "marker"
 
 
 class Listener(Protocol):
@@ -42,7 +40,7 @@ class Listener(Protocol):
     def pong(self, message: dict[str, Any], ping_sent_at: float, /) -> None:
         """Handles the answer to a ping."""
 
-    def marker_pong(self) -> None:
+    def marker_pong(self, message: dict[str, Any], marker_written_at: float, /) -> None:
         """Handles the answer to a marker."""
 
     def broke(self, error: Exception, was_open: bool, final: bool) -> None:
@@ -159,7 +157,7 @@ class Connection:
             self.send({"type": "ping", "ref": "ping"})
 
     def send_marker(self) -> None:
-        self.send({"type": "ping", "ref": MARKER_REF})
+        self.send(MARKER)
 
     def tick(self, newest_call_age: float, at_front: bool, cancelling: bool) -> None:
         """Does what is due by the clock. The channel must call it at every TICK, and describe its unanswered calls.
@@ -284,11 +282,11 @@ class Connection:
         if message.get("ref") != MARKER_REF:
             self._liveness.note_message()
         try:
-            self._dispatch(message)
+            self._dispatch(socket, message)
         except Exception as error:
             self._listener.crashed(error)
 
-    def _dispatch(self, message: dict[str, Any]) -> None:
+    def _dispatch(self, socket: Socket, message: dict[str, Any]) -> None:
         match message["type"]:
             case "welcome":
                 self.open = True
@@ -298,7 +296,7 @@ class Connection:
                 self.ping()
                 self._listener.opened()
             case "pong" if message.get("ref") == MARKER_REF:
-                self._listener.marker_pong()
+                self._listener.marker_pong(message, socket.marker_written_at)
             case "pong":
                 ping_sent_at = self._liveness.note_pong()
                 self._listener.pong(message, ping_sent_at)
