@@ -250,7 +250,7 @@ func (c *call) awaitCut(nudge func()) {
 		_, err := io.Copy(io.Discard, c.body)
 		ended <- err
 	}()
-	testenv.Eventually(c.t, "the body ends", func() bool {
+	testenv.AwaitEqual(c.t, "whether the body has ended", true, func() bool {
 		nudge()
 		return len(ended) > 0
 	})
