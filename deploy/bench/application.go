@@ -87,13 +87,13 @@ func (b *bench) compileJavaApplication(source, mainFile string) string {
 	b.check(err)
 	dir, err := cache.Dir("java/callers-"+hash, func(dir string) error {
 		dependencies := b.mavenClassPath(library, "-Dpermitd.target="+dir, "compile")
-		b.command(dir, "javac", "-cp", "classes:"+dependencies, "-d", "classes", mainFile)
+		b.command(dir, "javac", "-cp", "classes:"+dependencies, "-d", "application", mainFile)
 		return os.WriteFile(dir+"/dependencies", []byte(dependencies), 0o600)
 	})
 	b.check(err)
 	dependencies, err := os.ReadFile(dir + "/dependencies")
 	b.check(err)
-	return dir + "/classes:" + string(dependencies)
+	return dir + "/application:" + dir + "/classes:" + string(dependencies)
 }
 
 // order has an application carry out an order, and returns the calls that have ended since its last one.
