@@ -140,8 +140,8 @@ replay: ## repeat a failed simulation exactly; needs the PACKAGE, TEST and SEED 
 	@$(GO) run ./deploy/tests/replay -package='$(PACKAGE)' -test='$(or $(TEST),TestSimulation)' -seed='$(SEED)' \
 		$(if $(SCHEDULES),-schedules='$(SCHEDULES)') $(if $(SCHEDULE),-schedule='$(SCHEDULE)')
 
-model-check: ## try every order of the replication's steps within small bounds, and see that fail without a rule (some minutes, 4 GB); CASES=late_pause for some
-	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -run '^TestModel/($(CASES))' ./engine/quorum
+model-check: ## try every order of the steps of the replication, and of callers that share a lease, within small bounds, and see that fail without a rule (some minutes, 4 GB); CASES=late_pause for some
+	$(GO) test -count=1 -timeout 0 -parallel 2 -tags modelcheck -v -p 1 -run '^TestModel/($(CASES))' ./engine/quorum ./engine
 
 mutate: ## put faults into the rules, the protocol, the nodes' scripts and the Go client, and see a test fail for each; MUTANTS=read.lua for some
 	@.ci/tools.sh core

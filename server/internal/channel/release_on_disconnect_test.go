@@ -50,6 +50,42 @@ func TestAPermitIsFreeWhenTheTableOfDisconnectsSays(t *testing.T) {
 	}
 }
 
+// These are the table's rows for a pending attach. The attach takes effect, but its answer does not reach the client.
+func TestAPendingAttachStartsTheGraceOnlyIfItsCallHasClosed(t *testing.T) {
+	t.Parallel()
+	const ttl, grace = time.Minute, 20 * time.Second
+	call := engine.Call{ID: "a", Attempt: 2}
+	for name, test := range map[string]struct {
+		how       DisconnectCause
+		call      engine.Call
+		grace     time.Duration
+		freeAfter time.Duration
+	}{
+		"the client closes":                 {how: ClientClosed, call: call, grace: grace, freeAfter: grace},
+		"the client closes, without a call": {how: ClientClosed, grace: grace, freeAfter: ttl},
+		"the client closes, with no grace":  {how: ClientClosed, call: call, freeAfter: ttl},
+		"the client falls silent":           {how: ClientSilent, call: call, grace: grace, freeAfter: ttl},
+		"the server closes":                 {how: ServerClosed, call: call, grace: grace, freeAfter: ttl},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.VirtualTime(t, func(t *testing.T) {
+				e := apitest.OpenEngine(t)
+				const autoRenew, revocable, granted = false, true, false
+				_, lease := takeOnlyPermit(t, e, ttl, autoRenew)
+				request := e.AttachCall("db", lease, revocable, test.call, func(engine.Event) {})
+
+				disconnected := time.Now()
+				ReleaseOnDisconnect(request, test.how, granted, test.grace)
+
+				takeOnlyPermit(t, e, ttl, autoRenew)
+				if got := time.Since(disconnected).Round(time.Second); got != test.freeAfter {
+					t.Errorf("got the permit after %v, want it after %v", got, test.freeAfter)
+				}
+			})
+		})
+	}
+}
+
 func TestAGrantThatComesTooLateToBeToldIsGivenBack(t *testing.T) {
 	t.Parallel()
 	h := newTestHub(t)
