@@ -219,7 +219,8 @@ func (m *model) label(c *command) commandLabel {
 	case c.Renew != nil:
 		verb, detail = "renewal", describeRef(c.Renew.Ref)
 	}
-	return commandLabel{caller: caller, attempt: m.actorAttempt, verb: verb, text: caller.id + "'s " + verb + " " + detail}
+	text := caller.id + "'s " + verb + " " + detail
+	return commandLabel{caller: caller, attempt: m.actorAttempt, verb: verb, text: text}
 }
 
 func describeRef(ref semaphore.Ref) string {
@@ -270,7 +271,7 @@ func (s *modelServer) giveUpOnLeader() {
 	s.relink()
 }
 
-// deliverCommand moves the oldest command into the leader's inbox. The observer looks at its effect within the round.
+// deliverCommand moves the oldest command into the leader's inbox. The observer sees its effect within the round.
 func (s *modelServer) deliverCommand() {
 	m := s.model
 	c := s.commands[0]

@@ -64,9 +64,9 @@ func (m *model) read(conn *modelConn) {
 	case sendsAcquire:
 		m.handleAcquire(conn, message)
 	case sendsAttach:
-		c := conn.caller
+		c, e := conn.caller, conn.server.engine
 		const revocable = true
-		conn.request = conn.server.engine.AttachCall("", c.lease.Secret, revocable, c.call(message.attempt), m.begin(conn))
+		conn.request = e.AttachCall("", c.lease.Secret, revocable, c.call(message.attempt), m.begin(conn))
 	case sendsRelease:
 		m.handleRelease(conn)
 	case sendsCancel, sendsUndo:

@@ -152,7 +152,9 @@ func (m *model) checkFailure(c *modelCaller, why string) {
 
 // isQuiet reports whether no message is on its way.
 func (m *model) isQuiet() bool {
-	linkIsBusy := slices.ContainsFunc(m.servers, func(s *modelServer) bool { return len(s.commands)+len(s.answers) > 0 })
+	linkIsBusy := slices.ContainsFunc(m.servers, func(s *modelServer) bool {
+		return len(s.commands)+len(s.answers) > 0
+	})
 	hasUnread := slices.ContainsFunc(m.conns, func(conn *modelConn) bool { return len(conn.unread) > 0 })
 	return m.inboxCommands == 0 && !m.leader.gathering.active && !linkIsBusy && !hasUnread
 }

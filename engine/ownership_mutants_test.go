@@ -34,44 +34,51 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a displaced call acquires", file: "semaphore/repetition.go",
-		old: "|| r.isDisplaced(a.Call)", new: "|| !MUTANT && r.isDisplaced(a.Call)",
+		old:        "|| r.isDisplaced(a.Call)",
+		new:        "|| !MUTANT && r.isDisplaced(a.Call)",
 		searchCase: "library+rest", violation: "its acquire takes the lease back",
 	},
 	{
 		name: "the next leader forgets the displaced calls", file: "semaphore/record.go",
-		old: "record.DisplacedCalls = r.displacedCalls", new: "if !MUTANT { record.DisplacedCalls = r.displacedCalls }",
+		old:        "record.DisplacedCalls = r.displacedCalls",
+		new:        "if !MUTANT { record.DisplacedCalls = r.displacedCalls }",
 		searchCase: "library+library", violation: "is displaced",
 	},
 	{
 		name: "a resent acquire survives an attach", file: "semaphore/repetition.go",
-		old: "case r.isFormerAcquire(a.ID) ", new: "case r.isFormerAcquire(a.ID) && !(MUTANT && a.ID == r.latestAcquireID) ",
+		old:        "case r.isFormerAcquire(a.ID) ",
+		new:        "case r.isFormerAcquire(a.ID) && !(MUTANT && a.ID == r.latestAcquireID) ",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
 		name: "a resent acquire is compared by the number of its attempt", file: "semaphore/repetition.go",
 		old: "// The server or the client has sent the call again",
-		new: "if MUTANT && a.ID == r.latestAcquireID && a.Call.Attempt == r.call.Attempt { s.replayGrant(r, a); break }\n" +
-			"// The server or the client has sent the call again",
+		new: "if MUTANT && a.ID == r.latestAcquireID && a.Call.Attempt == r.call.Attempt {\n" +
+			"s.replayGrant(r, a); break }\n// The server or the client has sent the call again",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
 		name: "a cancel misses a call with a place", file: "semaphore/ownership.go",
-		old: "return s.calls[key{owner, id}]", new: "if MUTANT { return nil }; return s.calls[key{owner, id}]",
+		old:        "return s.calls[key{owner, id}]",
+		new:        "if MUTANT { return nil }; return s.calls[key{owner, id}]",
 		searchCase: "library_with_place", violation: "the lease stays taken",
 	},
 	{
 		name: "a run that dies in its attach keeps its key", file: "request.go",
-		old: "if r.attach != nil &&", new: "if !MUTANT && r.attach != nil &&",
+		old:        "if r.attach != nil &&",
+		new:        "if !MUTANT && r.attach != nil &&",
 		searchCase: "run+cut_off", violation: "no other run can take its key over",
 	},
 	{
 		name: "a run that dies in its retry keeps its key", file: "semaphore/request.go",
-		old: "case r.state == stateHeld && r.exclusion.on", new: "case !MUTANT && r.state == stateHeld && r.exclusion.on",
+		old:        "case r.state == stateHeld && r.exclusion.on",
+		new:        "case !MUTANT && r.state == stateHeld && r.exclusion.on",
 		searchCase: "run", violation: "no other run can take its key over",
 	},
 	{
 		name: "an attach is answered before the takeovers of its round", file: "leader.go",
-		old: "l.answerEvents(now, l.state.TakeEvents())", new: "if !MUTANT { l.answerEvents(now, l.state.TakeEvents()) }",
+		old:        "l.answerEvents(now, l.state.TakeEvents())",
+		new:        "if !MUTANT { l.answerEvents(now, l.state.TakeEvents()) }",
 		searchCase: "raw_channel+library+cut_off", violation: "the lease stays taken",
 	},
 }
@@ -87,7 +94,8 @@ func TestModelOfOwnershipFailsWithoutARule(t *testing.T) {
 			Timeout: 30 * time.Minute,
 			Failure: "broken invariant: .*" + m.violation + `.*(\n {6,}\S.*)+`,
 		}
-		mutants.Add(mutation.Mutant{Name: m.name, File: m.file, Old: m.old, New: m.new, Suites: []mutation.Suite{suite}})
+		suites := []mutation.Suite{suite}
+		mutants.Add(mutation.Mutant{Name: m.name, File: m.file, Old: m.old, New: m.new, Suites: suites})
 	}
 	mutants.Run()
 }

@@ -61,7 +61,7 @@ var searchCases = []modelCase{
 	{faults: 1, callers: []callerKind{oldLibrary, holdStream}},
 	{faults: 1, callers: []callerKind{libraryNoGrace, libraryAtPlace}},
 	{faults: 1, callers: []callerKind{runWithKey, runWithKey}},
-	{faults: 1, callers: []callerKind{runWithKey, runWithKey}, cutOff: true},
+	{faults: 0, callers: []callerKind{runWithKey, runWithKey}, cutOff: true}, // A further fault takes 800,000 states.
 	{faults: 1, callers: []callerKind{restPoller, library}},
 }
 

@@ -24,8 +24,8 @@ import (
 //	a lease          ServerClosed             The same as with ClientSilent.
 //	no grant yet     anything                 The request leaves the queue, and a grant on its way is taken back. With
 //	                                          an idempotency key, its position is kept for a while.
-//	pending attach   ClientClosed             If the attach has a call and a grace, and has taken effect, the lease ends
-//	                                          after that grace. Otherwise the next row applies.
+//	pending attach   ClientClosed             If the attach has a call and a grace, and has taken effect, the lease
+//	                                          ends after that grace. Otherwise the next row applies.
 //	pending attach   anything else            The lease is not released, and is free when its TTL ends.
 //
 // To attach is to take over an existing lease on a new connection. An attach is pending until it is answered.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/apitest"
 )
