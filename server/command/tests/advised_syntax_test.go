@@ -66,6 +66,7 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{"consume new --burst 3 --rate 7/h", writeFlags, "consume new _", "get new --json", `"rate":"7/1h","burst":3`},
 		{"create new --budget t=7/h --burst=3", writeFlags, "create new _", "get new --json", `"t":{"rate":"7/1h","burst":3`},
 		{"consume new --rate 100 --per 1h", writeFlags, "consume new _", "get new --json", `"rate":"100/1h"}`},
+		{"consume new --rate 100 --per month", writeFlags, "consume new _", "get new --json", `"rate":"100/720h"}`},
 		{"consume new --window=90 --limit 7", writeFlags, "consume new _", "get new --json", `"rate":"7/1m30s"}`},
 		{"consume new --rate 1,500 --period day", writeFlags, "consume new _", "get new --json", `"rate":"1500/24h"}`},
 		{"create new --rate 9 --per m --burst 4", writeFlags, "create new _", "get new --json", `"9/1m","burst":4`},

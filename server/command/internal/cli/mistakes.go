@@ -100,8 +100,11 @@ func advisedRate(args []string) string {
 	period = cmp.Or(period, ownPeriod, "s")
 	if _, err := strconv.ParseFloat(period, 64); err == nil {
 		period += "s"
+	} else if period == "month" {
+		period = "30d"
 	}
-	rate = cmp.Or(parse.CorrectedRate(amount+"/"+period), parse.CorrectedRate("10/"+period), "10/h")
+	rate = cmp.Or(parse.CorrectedRate(amount+"/"+period), parse.CorrectedRate(amount+"/h"),
+		parse.CorrectedRate("10/"+period), "10/h")
 	if _, err := parse.Amount(burst); err == nil && !strings.Contains(options, "burst") {
 		rate += ",burst=" + burst
 	}
@@ -263,9 +266,12 @@ func subcommandNames(parent *cobra.Command) (names []string) {
 	return names
 }
 
+// typedMax is longer than any command or flag. Comparing a huge text with each of them would take seconds.
+const typedMax = 100
+
 // similarNames returns the names that begin with typed, or else those that differ from it by the fewest letters.
 func similarNames(typed string, names []string) []string {
-	if typed == "" {
+	if typed == "" || len(typed) > typedMax {
 		return nil
 	}
 	letters := func(word string) []rune { return slices.Sorted(slices.Values([]rune(word))) }
