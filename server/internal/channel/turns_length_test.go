@@ -107,7 +107,7 @@ func TestRequestsThatShareAMessageTakeTurnsToo(t *testing.T) {
 				w := h.dial("Sec-WebSocket-Protocol: permitd.lines, permitd.v1")
 				var lines []string
 				for i := range 40 {
-					lines = append(lines, fmt.Sprintf(`{"type":"unknown","ref":"before %d"}`, i), fmt.Sprintf(tryMessage, i))
+					lines = append(lines, `{"type":"unknown","ref":"before"}`, fmt.Sprintf(tryMessage, i))
 				}
 				var errorsRead atomic.Int64
 				go func() {

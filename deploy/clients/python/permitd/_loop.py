@@ -164,15 +164,19 @@ def background_loop() -> BackgroundLoop:
 
 
 def call_later(delay: float, callback: Callable[..., None], *args: object) -> asyncio.Handle:
-    """Is call_later of the running loop. While a test has replaced that loop's clock, the background loop keeps time."""
+    """Is call_later of the running loop. While a test has replaced its clock, the background loop keeps time."""
     loop = asyncio.get_running_loop()
     if isinstance(time.monotonic, BuiltinFunctionType) or isinstance(loop, BackgroundLoop):
         return loop.call_later(delay, callback, *args)
     handle = asyncio.Handle(callback, args, loop)
 
+    def run() -> None:
+        if not handle.cancelled():
+            callback(*args)
+
     def wake() -> None:
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            loop.call_soon_threadsafe(lambda: handle.cancelled() or callback(*args))
+            loop.call_soon_threadsafe(run)
 
     background_loop().call_soon_threadsafe(background_loop().call_later, delay, wake)
     return handle

@@ -68,8 +68,8 @@ final class Transport {
     }
 
     /**
-     * Lets the HTTP client's selector thread end once its requests have. Before Java 21 that takes a garbage collection.
-     * A later call of {@link #http}, as for a late release, makes another client.
+     * Lets the HTTP client's selector thread end once its requests have. Before Java 21 that takes a garbage
+     * collection. A later call of {@link #http}, as for a late release, makes another client.
      */
     synchronized void release() {
         try {
