@@ -56,3 +56,44 @@ func TestAWaiterAdoptsNoRateThatTheClusterCannotStore(t *testing.T) {
 		t.Errorf("got %d waiters and the budgets %+v, want 1 and none", sem.Status.Waiting, sem.Definition.Limits)
 	}
 }
+
+func TestAWaiterAdoptsEvenIfItsClientIsAway(t *testing.T) {
+	w := newWorkload(t)
+	w.mustDeclare("db", Definition{Limit: 1})
+	w.consumeAt("db", "anna", 0, asLease)
+	w.consumeAt("db", "anna", 5, asLease, withLimit, func(a *Acquire) {
+		a.Key, a.Wait = "job", time.Second
+	})
+	w.run(2 * time.Second) // The wait is over, and the key keeps the place.
+
+	w.mustUndeclare("db")
+
+	w.expectRateAndLimit("after undeclare", "db", perDay(5), 1)
+}
+
+func TestAnUndeclaredNameGetsAWholeHourHoweverLongItWasIdle(t *testing.T) {
+	w := newWorkload(t)
+	w.mustDeclare("db", Definition{Limit: 1})
+	w.run(2 * UnusedKept)
+	w.mustUndeclare("db")
+
+	w.run(UnusedKept - time.Second)
+	w.expectNames("db")
+	w.run(time.Second)
+	w.expectNames()
+}
+
+func TestAUserWithoutRoomForRatesAdoptsNoLockWithARate(t *testing.T) {
+	w := newWorkloadWithRoomFor(t, 4)
+	w.useLocks("anna", "db")
+	w.consumeAt("a", "anna", 5)
+	w.consumeAt("b", "anna", 5)
+	w.mustDeclare("db", Definition{Limit: 1})
+	w.mustUndeclare("db")
+
+	w.expectKind("a request with a rate", w.consumeAt("db", "anna", 5, withLimit), nil)
+
+	if limits := w.mustFind("db").def.Limits; limits != nil {
+		t.Errorf("got the budgets %+v, want none", limits.Budgets)
+	}
+}

@@ -255,3 +255,41 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 
 	s.expectOutput("get db", "limit        3\n", "in_use       3\n", "defined_by   its callers\n")
 }
+
+// Callers have named the limit 1 and a rate for db. The last command of each case is checked.
+func TestTheWarningsAboutCallersComeOnlyWhereTheyAreTrue(t *testing.T) {
+	t.Parallel()
+	const removesRate, handBack = "removes the rate of db", "to hand it back"
+	for name, c := range map[string]struct{ commands, want string }{
+		"another budget counts the requests": {"template put d* 1 --budget calls=5/s,counts=requests", "!" + removesRate},
+		"the budget counts another cost":     {"template put d* 1 --budget requests=5/s,counts=tokens", removesRate},
+		"a trial has its own warning":        {"edit db 9 --observe-only", "!allows more"},
+		"a deleted trial is not the callers'": {
+			"template put d* 1 --observe-only; template rm d* --yes; template put db* 9", "!allows more",
+		},
+		"a deleted template has other settings": {
+			"template put d* 1 --ttl 7s; template rm d* --yes; resize db 2", "!" + handBack,
+		},
+		"an import is meant to stay": {"import -", "!" + handBack},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShell(t)
+			s.expectOutput("acquire db --limit 1 --rate 5/300d --ttl 1h")
+			commands := strings.Split(c.commands, "; ")
+			for _, command := range commands[:len(commands)-1] {
+				s.expectOutput(command)
+			}
+
+			s.expectExit(0, "semaphores: {db: {limit: 1}}", commands[len(commands)-1], c.want)
+		})
+	}
+}
+
+func TestUndeclareCountsANameWithOnlyWaitersAsBusy(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("create db --rate 1/300d")
+	s.expectOutput("consume db")
+	s.enqueuePoller("worker", "")
+
+	s.expectOutput("undeclare db", "while anybody holds or waits")
+}
