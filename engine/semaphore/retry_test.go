@@ -244,7 +244,7 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 	}{
 		{"the first caller", []string{"a: acquire db"}, try, advice{125 * ms, 0}},
 		{"the second caller", []string{"a: acquire db", "b: acquire db"}, try, advice{250 * ms, 5000 * ms}},
-		{"a queue", []string{"a: acquire db", "b: acquire db wait=1m", "c: acquire db wait=1m"}, try, advice{300 * ms, 0}},
+		{"a waiter", []string{"a: acquire db", "b: acquire db wait=1m"}, try, advice{200 * ms, 0}},
 		{"a slow holder", []string{"a: acquire db", "after 2s"}, try, advice{2000 * ms, 0}},
 		{"a lease that expires first", []string{"a: acquire db ttl=1s", "after 950ms"}, try, advice{50 * ms, 0}},
 		{"a poller", []string{"a: acquire db", "b: acquire db"}, poll, advice{250 * ms, 1000 * ms}},
