@@ -205,7 +205,8 @@ func TestTheAdviceForWaitersThatCannotAdoptServesThem(t *testing.T) {
 					s.expectOutput(command)
 				}
 
-				testenv.AwaitText(t, "in_use       3\n", func() string { return mustRun(t, "get", "db", "--url", s.url) })
+				get := func() string { return mustRun(t, "get", "db", "--url", s.url) }
+				testenv.AwaitText(t, "in_use       3\n", get)
 				s.expectOutput("get db", append(c.afterwards, "!an operator", "!waiters name")...)
 			})
 		}
@@ -261,7 +262,7 @@ func TestTheWarningsAboutCallersComeOnlyWhereTheyAreTrue(t *testing.T) {
 	t.Parallel()
 	const removesRate, handBack = "removes the rate of db", "to hand it back"
 	for name, c := range map[string]struct{ commands, want string }{
-		"another budget counts the requests": {"template put d* 1 --budget calls=5/s,counts=requests", "!" + removesRate},
+		"another budget counts the requests": {"template put d* 1 --budget n=5/s,counts=requests", "!" + removesRate},
 		"the budget counts another cost":     {"template put d* 1 --budget requests=5/s,counts=tokens", removesRate},
 		"a trial has its own warning":        {"edit db 9 --observe-only", "!allows more"},
 		"a deleted trial is not the callers'": {

@@ -89,7 +89,8 @@ func TestTheChartOfAnIdleSemaphoreIsWholeAndTakesAlmostNoMemory(t *testing.T) {
 	cs, heapBytes := fillCharts(1<<20, func(int) point { return point{Measures: Measures{Limit: 1}} })
 
 	if got := len(cs.samples("s999", SamplesMax)); got != SamplesMax || heapBytes > 250_000 {
-		t.Errorf("got %d samples, and %d bytes for 1,000 charts, want %d and at most 250,000", got, heapBytes, SamplesMax)
+		t.Errorf("got %d samples, and %d bytes for 1,000 charts, want %d and at most 250,000",
+			got, heapBytes, SamplesMax)
 	}
 }
 
