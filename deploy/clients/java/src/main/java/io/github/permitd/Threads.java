@@ -13,8 +13,8 @@ import java.util.concurrent.TimeUnit;
  * <p>A thread keeps the class loader of a web application from being collected. So idle threads end when the last
  * client is closed.
  *
- * <p>At a limit of processes, starting a thread throws an OutOfMemoryError. A task is then tried again later,
- * because a lost task would hang a call, and the error would end the JDK's HTTP client permanently.
+ * <p>At a limit of processes, starting a thread throws an OutOfMemoryError. A task is then tried again later, because a
+ * lost task would hang a call, and the error would end the JDK's HTTP client permanently.
  */
 final class Threads {
     private static final long IDLE_MS = 60_000;

@@ -12,6 +12,7 @@ import java.util.concurrent.atomic.AtomicLong;
 public final class InnerCases {
     private InnerCases() {}
 
+    /** Runs all cases against the server at this URL. */
     public static void run(String url, String token) throws Exception {
         aStepOfTheWallClockIsNoOutage(new Servers(url, Token.of(token), List.of(), null, null));
         aTaskOutlastsAShortageOfThreads();
