@@ -2,8 +2,8 @@ package semaphore
 
 import "slices"
 
-// Calls that share a key also share the lease and its lease string, so the string does not show whose turn it is. This
-// file does. A call is displaced when another call takes its request over, by an acquire or by an attach.
+// Calls that share a key also share the lease and its lease string, so the string does not show which call holds the
+// lease. A call is displaced when another call takes its request over, by an acquire or by an attach.
 //
 // Invariant: a displaced call can neither attach, release nor cancel the lease, and cannot acquire it again.
 //
@@ -60,6 +60,12 @@ func (r *request) isDisplaced(c Call) bool { return slices.Contains(r.displacedC
 // another server. The resent acquire must not take that lease away, and the cancel that follows it must not release it.
 func (r *request) isFormerAcquire(id string) bool {
 	return slices.Contains(r.formerAcquireIDs, id) || (id == r.id && id != r.latestAcquireID)
+}
+
+// isAttachedSince reports whether a is the latest acquire of r, and another call has attached the lease since. That
+// matters only after a rolling upgrade, because a leader before release 0.22 adds no former acquire for an attach.
+func (r *request) isAttachedSince(a *Acquire) bool {
+	return a.ID == r.latestAcquireID && r.call.ID != "" && r.call.ID != a.Call.ID
 }
 
 // checkCall returns ErrMoved if the call c may not attach or release the lease of r. That is so if c is displaced, or
