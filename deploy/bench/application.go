@@ -113,7 +113,11 @@ func (b *bench) grantsAt(d *driver, perSecond float64, length time.Duration) flo
 // callsAt has an application make perSecond calls a second for length, and waits until all of them have ended.
 func (b *bench) callsAt(d *driver, perSecond int, length time.Duration) tally {
 	made := perSecond * int(length.Milliseconds()) / 1000
-	ended := b.order(d, "arrive", perSecond, length)
+	return b.awaitCalls(d, b.order(d, "arrive", perSecond, length), made)
+}
+
+// awaitCalls adds an application's calls to ended, until that has all the calls that were made.
+func (b *bench) awaitCalls(d *driver, ended tally, made int) tally {
 	for ended.calls() < made {
 		ended.add(b.order(d, "arrive", 0, 100*time.Millisecond))
 	}

@@ -66,8 +66,25 @@ var ordinaryLoads = []ordinaryLoad{
 	},
 	{name: "slower", description: "the link stalls for 400 ms, and stays 150 ms slower", link: slowerLink},
 	{name: "jitter", description: "each direction gets 0 to 400 ms of jitter", link: jitteryLink},
+	{
+		name: "shaky", description: "3,000 calls within 0.1 s and then 300 a second, on the link with jitter",
+		link: jitteryLink,
+		calls: func(b *bench, d *driver) tally {
+			ended := b.order(d, "arrive", 30_000, 100*time.Millisecond)
+			ended.add(b.order(d, "arrive", ordinaryRate, ordinaryLength))
+			return b.awaitCalls(d, ended, 3000+ordinaryRate*int(ordinaryLength.Seconds()))
+		},
+	},
 	{name: "failover", description: "the leader freezes; timeout 10 s", timeout: 10 * time.Second, freezesLeader: true},
 	{name: "lone", description: "a lone caller uses up a rate of 1/s; timeout 1 s", timeout: time.Second, calls: paced(1)},
+	{
+		name: "distant", description: "the same on a link of 60 ms", timeout: time.Second,
+		link: func(time.Duration) time.Duration { return 30 * time.Millisecond },
+		calls: func(b *bench, d *driver) tally {
+			b.order(d, "pace", 1, time.Second) // Only a client's first wait may miss its last moments.
+			return b.order(d, "pace", 1, ordinaryLength)
+		},
+	},
 	{name: "few", description: "4 callers use up a rate of 4/s; timeout 1 s", timeout: time.Second, calls: paced(4)},
 }
 

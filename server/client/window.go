@@ -35,13 +35,13 @@ const (
 	// While the window has room, a marker is sent only from markerFrom unread requests on, and only every markerEvery.
 	markerFrom  = 16
 	markerEvery = 50 * time.Millisecond
-	// A marker is late if its delay exceeds markerLate, and the server has read it more than readLate after it was
-	// written. Outside a spike, readLateCalm applies instead, which is above the jitter of a bad link.
+	// A marker is slow if its delay exceeds markerLate. A slow marker begins a spike if the server has read it more than
+	// readLateCalm after it was written, which is above the jitter of a bad link. In a spike, readLate makes it late.
 	markerLate   = 100 * time.Millisecond
 	readLate     = 25 * time.Millisecond
 	readLateCalm = 500 * time.Millisecond
-	// spikeMemory is how long a spike lasts after a marker has shrunk the window.
-	spikeMemory = 5 * time.Second
+	// spikeLength is how long a spike lasts unless it begins anew. It bounds the harm of a wrong guess.
+	spikeLength = 10 * time.Second
 	// markerOverdue is the delay from which no request has room until the marker is answered. It is above markerLate,
 	// so that a modest client keeps its window at a server that others flood.
 	markerOverdue = 300 * time.Millisecond
@@ -59,7 +59,7 @@ var markerText = encode(&pingMessage{Type: typePing, Ref: markerRef})
 type window struct {
 	// size is the number of requests that may be unread. It outlives a connection, since a spike does too.
 	size int
-	// spikeEnd is spikeMemory after the window last shrank. It outlives a connection too.
+	// spikeEnd is spikeLength after a spike last began. It outlives a connection too.
 	spikeEnd time.Duration
 	// sent is the number of the last request that was sent, and read that of the last one known to be read.
 	sent, read int
@@ -141,8 +141,13 @@ func (w *window) adapt(now, readDelay time.Duration) {
 	w.fastestPing = min(w.fastestPing, now-w.marker.sentAt)
 	delay := w.markerDelay(now)
 	slow := delay > markerLate
-	inSpike := now < w.spikeEnd || w.unread()+len(w.unsent) > windowCalm
-	late := slow && (readDelay > readLateCalm || inSpike && readDelay > readLate)
+	// A fast server can read a whole calm window within readLateCalm, and still be too slow for the callers.
+	overflows := w.size == windowCalm && w.overrun && w.unread()+len(w.unsent) > windowCalm
+	if slow && len(w.unsent) > 0 && (readDelay > readLateCalm || overflows && readDelay > readLate) {
+		w.spikeEnd = now + spikeLength
+	}
+	inSpike := now < w.spikeEnd
+	late := inSpike && slow && readDelay > readLate
 
 	programIsBusy := slow && !inSpike && readDelay <= readLate
 	linkIsSlower := w.countFutile(late)
@@ -157,7 +162,6 @@ func (w *window) adapt(now, readDelay time.Duration) {
 		w.size = windowCalm
 	case late:
 		w.size = max(w.smallestSize(), min(w.size, w.unread())/2)
-		w.spikeEnd = now + spikeMemory
 	default:
 		w.size = min(windowCalm, w.size+w.size/2)
 	}

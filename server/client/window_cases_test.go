@@ -35,7 +35,10 @@ func TestTheCasesOfTheWindowAndTheEarlyEnd(t *testing.T) {
 	}
 }
 
-// windowCase plays a server whose clock equals that of the client.
+// clockAhead is how far the server's clock is ahead of the client's.
+const clockAhead = time.Hour
+
+// windowCase plays the server.
 type windowCase struct {
 	*script
 	// refs has the ref of each request that was sent.
@@ -52,7 +55,7 @@ func (c *windowCase) do(step []string) {
 	millis := func(i int) time.Duration { return time.Duration(number(i)) * time.Millisecond }
 	switch step[0] {
 	case "connect":
-		c.ping(millis(1), c.now)
+		c.ping(millis(1), c.now+clockAhead)
 	case "after":
 		c.now += millis(1)
 	case "calls":
@@ -62,10 +65,10 @@ func (c *windowCase) do(step []string) {
 	case "leave":
 		c.ch.cancelOrRelease(c.acquire())
 	case "read":
-		c.receive(`{"type":"waiting","ref":%q}`, c.refs[number(1)-1])
+		c.receive(`{"type":"waiting","ref":%q,"ahead":10}`, c.refs[number(1)-1])
 	case "pong":
 		c.now = c.markerSentAt + millis(1)
-		clock := c.markerSentAt + millis(2)
+		clock := c.markerSentAt + millis(2) + clockAhead
 		if step[2] == "-" {
 			clock = 0
 		}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"strconv"
 	"testing"
@@ -39,6 +40,18 @@ func newWindowScript(t *testing.T) *script {
 	s.ping(0, s.now)
 	s.takeSent()
 	return s
+}
+
+func TestANewConnectionKeepsTheSizeAndTheSpikeButNoExcuse(t *testing.T) {
+	t.Parallel()
+	w := window{size: 24, spikeEnd: time.Hour, sent: 9, excusedDelay: time.Second, futileMarkers: 2, overrun: true}
+
+	w.reset()
+
+	want := window{size: 24, spikeEnd: time.Hour, sent: 9, read: 9, fastestPing: never}
+	if !reflect.DeepEqual(w, want) {
+		t.Errorf("got %+v, want %+v", w, want)
+	}
 }
 
 // A server without a leader answers markers, and only an ordinary ping makes the client leave it.

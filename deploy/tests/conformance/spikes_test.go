@@ -36,6 +36,7 @@ func TestAllClientsMeetASpikeAlike(t *testing.T) {
 	runScenarios(t, []scenario{
 		{"send no marker for calls that are answered", library, sendNoMarker},
 		{"hold calls back while the server does not read", library | timed, holdCallsBack},
+		{"keep their window if a slow marker was read in time", library | timed, keepWindow},
 		{"send no call that is short of time", library | timed, skipLateCalls},
 		{"send no held call when they are closed", library | timed, closeInSpike},
 		{"attach and resend before they send held calls", library | timed, reconnectInSpike},
@@ -171,6 +172,31 @@ func holdCallsBack(t *testing.T, a *actor) {
 	server.closeClient(a)
 }
 
+// A pong that takes over 500 ms shows no spike if its clock is from before the marker, or if it has no clock. A window
+// that had shrunk would put a marker between the acquires.
+func keepWindow(t *testing.T, a *actor) {
+	beforeMarker := time.Now()
+	server, holder := beginSpike(t, a)
+	sendHeldCalls := func(pong message) {
+		for range 2 * markerFrom {
+			a.request("anna", "held", request{})
+		}
+		leaveBeforeTurn(a, "200ms")
+		server.send(pong)
+		for range 2 * markerFrom {
+			server.expect("acquire")
+		}
+		server.expect("ping")
+	}
+
+	sendHeldCalls(message{"type": "pong", "ref": "marker", "clock_ms": beforeMarker.UnixMilli()})
+	time.Sleep(time.Since(beforeMarker) + 350*time.Millisecond) // The client has excused the first marker's delay.
+	sendHeldCalls(message{"type": "pong", "ref": "marker"})
+
+	a.order(order{Do: "release", As: holder.as})
+	server.closeClient(a)
+}
+
 // The timeouts of the held calls end 250 ms apart, for a minute. So whenever the server reads again, the four oldest
 // calls that remain are in their last second. Such a call would be sent with a wait that is used up, and so may a
 // single call that is just about to enter that second.
@@ -244,7 +270,7 @@ func shortenWait(t *testing.T, a *actor) {
 		acquire := server.expect("acquire")
 		least := most - time.Since(began) - time.Millisecond // A client may round down.
 		if wait != "" {
-			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 0})
+			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 10})
 		}
 		server.endWait(acquire)
 
@@ -255,9 +281,11 @@ func shortenWait(t *testing.T, a *actor) {
 	}
 }
 
-// The program's wait is a day, so the second attempt asks for more than the timeout.
+// The second attempt must not ask for the program's wait of a day. The server would then stop a holder for a
+// superseding request that cannot be granted in time.
 func waitOnAfterShortQueue(t *testing.T, a *actor) {
 	server := startDialogue(t, a)
+	began := time.Now()
 	call := a.request("anna", "gpu", request{Timeout: longTimeout})
 	first := server.expect("acquire")
 	server.send(message{"type": "waiting", "ref": first["ref"], "ahead": 0, "place": "front"})
@@ -265,8 +293,12 @@ func waitOnAfterShortQueue(t *testing.T, a *actor) {
 	server.endWait(first)
 
 	second := server.expect("acquire")
-	if second["call"] != first["call"] || second["place"] != "front" || waitOf(second) < time.Hour {
-		t.Errorf("got %v, want the call %v, the place front, and the program's own wait", second, first["call"])
+	if second["call"] != first["call"] || second["place"] != "front" {
+		t.Errorf("got %v, want the call %v and the place front", second, first["call"])
+	}
+	const most = 1000 * time.Second
+	if got, least := waitOf(second), most-time.Since(began)-time.Millisecond; got < least || got > most {
+		t.Errorf("got the second wait %v, want %v to %v", got, least, most)
 	}
 	server.refuse(second, http.StatusConflict, "new_kind")
 	server.send(message{"type": "cancelled", "ref": server.expect("cancel")["ref"]})

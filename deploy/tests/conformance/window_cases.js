@@ -26,7 +26,10 @@ globalThis.WebSocket = class {
 
 const {Permitd} = await import("../../../web/static/permitd.js")
 
-// Case plays a server whose clock equals that of the client.
+// The server's clock is this far ahead of the client's.
+const clockAhead = 3_600_000
+
+// Case plays the server.
 class Case {
   #client = new Permitd("http://127.0.0.1:1")
   // This has the ref of each request that was sent.
@@ -49,7 +52,7 @@ class Case {
     await nextRound()
     socket.onopen()
     this.#receive({type: "welcome", features: ["calls"]})
-    const readAt = time
+    const readAt = time + clockAhead
     this.after(roundTrip)
     this.#receive({type: "pong", ref: "ping", clock_ms: readAt})
   }
@@ -69,12 +72,12 @@ class Case {
   }
 
   read(number) {
-    this.#receive({type: "waiting", ref: this.#refs[number - 1], ahead: 0})
+    this.#receive({type: "waiting", ref: this.#refs[number - 1], ahead: 10})
   }
 
   pong(millis, readDelay) {
     time = this.#markerSentAt + Number(millis)
-    const clock = readDelay === "-" ? undefined : this.#markerSentAt + Number(readDelay)
+    const clock = readDelay === "-" ? undefined : this.#markerSentAt + Number(readDelay) + clockAhead
     this.#receive({type: "pong", ref: "marker", clock_ms: clock})
   }
 
@@ -98,7 +101,7 @@ class Case {
     const watched = requests.find(m => m.semaphore === "watched")
     this.#refs.push(...requests.map(m => m.ref))
     if (markers.length > 0) this.#markerSentAt = time
-    this.#watchedRef ??= watched?.ref
+    this.#watchedRef = watched?.ref ?? this.#watchedRef
     const wait = watched && parseInt(watched.wait)
     const effects = {requests: requests.length, markers: markers.length, wait, fails: this.#failure}
     this.#failure = undefined

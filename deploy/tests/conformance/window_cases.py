@@ -17,6 +17,9 @@ time.clock_gettime = lambda _: clock_ms / 1000
 import permitd  # noqa: E402 (The library chooses its clock when it is imported.)
 from permitd._servers import Servers  # noqa: E402
 
+# The server's clock is this far ahead of the client's.
+CLOCK_AHEAD_MS = 3_600_000
+
 
 class FrozenLoop(asyncio.SelectorEventLoop):
     """No case reaches a timer, and real time must not either."""
@@ -26,7 +29,7 @@ class FrozenLoop(asyncio.SelectorEventLoop):
 
 
 class Case:
-    """Plays the WebSocket of a server whose clock equals that of the client."""
+    """Plays the WebSocket of a server."""
 
     subprotocol = "permitd.v1"
 
@@ -68,7 +71,7 @@ class Case:
         await settle()
         self.receive(type="welcome", features=["calls"])
         await settle()
-        read_at = clock_ms
+        read_at = clock_ms + CLOCK_AHEAD_MS
         await self.after(round_trip)
         self.receive(type="pong", ref="ping", clock_ms=read_at)
 
@@ -86,11 +89,11 @@ class Case:
         task.cancel()
 
     async def read(self, number):
-        self.receive(type="waiting", ref=self.refs[int(number) - 1], ahead=0)
+        self.receive(type="waiting", ref=self.refs[int(number) - 1], ahead=10)
 
     async def pong(self, millis, read_delay):
         await self.after(self.marker_sent_at + int(millis) - clock_ms)
-        read_at = None if read_delay == "-" else self.marker_sent_at + int(read_delay)
+        read_at = None if read_delay == "-" else self.marker_sent_at + int(read_delay) + CLOCK_AHEAD_MS
         self.receive(type="pong", ref="marker", clock_ms=read_at)
 
     async def watch(self, wait, timeout):

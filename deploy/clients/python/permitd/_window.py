@@ -27,13 +27,13 @@ SIZE_MIN_OVERRUN = 4
 # While the window has room, a marker is sent only from MARKER_FROM unread requests on, and only every MARKER_EVERY.
 MARKER_FROM = 16
 MARKER_EVERY = 0.05
-# A marker is late if its delay exceeds MARKER_LATE, and the server has read it more than READ_LATE after it was
-# written. Outside a spike, READ_LATE_CALM applies instead, which is above the jitter of a bad link.
+# A marker is slow if its delay exceeds MARKER_LATE. A slow marker begins a spike if the server has read it more than
+# READ_LATE_CALM after it was written, which is above the jitter of a bad link. In a spike, READ_LATE makes it late.
 MARKER_LATE = 0.1
 READ_LATE = 0.025
 READ_LATE_CALM = 0.5
-# SPIKE_MEMORY is how long a spike lasts after a marker has shrunk the window.
-SPIKE_MEMORY = 5.0
+# SPIKE_LENGTH is how long a spike lasts unless it begins anew. It bounds the harm of a wrong guess.
+SPIKE_LENGTH = 10.0
 # After FUTILE_MAX late markers in a row at the smallest size, their delay is excused. Once callers leave, a spike is
 # more likely than a slow link, so it takes FUTILE_MAX_OVERRUN.
 FUTILE_MAX = 3
@@ -99,8 +99,12 @@ class Window:
         self.note_round_trip(self._marker_sent_at)
         delay = self._marker_delay()
         slow = delay > MARKER_LATE
-        in_spike = now() < self._spike_end or self._unread() + len(self._unsent) > SIZE_CALM
-        late = slow and read_delay > (READ_LATE if in_spike else READ_LATE_CALM)
+        # A fast server can read a whole calm window within READ_LATE_CALM, and still be too slow for the callers.
+        overflows = self._size == SIZE_CALM and self._overrun and self._unread() + len(self._unsent) > SIZE_CALM
+        if slow and self._unsent and read_delay > (READ_LATE if overflows else READ_LATE_CALM):
+            self._spike_end = now() + SPIKE_LENGTH
+        in_spike = now() < self._spike_end
+        late = in_spike and slow and read_delay > READ_LATE
         smallest = SIZE_MIN_OVERRUN if self._overrun else SIZE_MIN
 
         self._futile_markers = self._futile_markers + 1 if late and self._size <= smallest else 0
@@ -115,7 +119,6 @@ class Window:
             self._size = SIZE_CALM
         elif late:
             self._size = max(smallest, min(self._size, self._unread()) // 2)
-            self._spike_end = now() + SPIKE_MEMORY
         else:
             self._size = min(SIZE_CALM, self._size + self._size // 2)
         follows = self._marker_follows or 0

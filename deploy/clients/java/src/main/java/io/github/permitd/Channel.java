@@ -51,6 +51,7 @@ final class Channel implements Liveness.Traffic {
     private final Servers servers;
     private final int serverCount;
 
+    private final TimeLimits.QueueMemory queues = new TimeLimits.QueueMemory();
     private final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     private final Map<String, Grant> grantsById = new HashMap<>();
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
@@ -385,6 +386,10 @@ final class Channel implements Liveness.Traffic {
 
     Connection connection() {
         return connection;
+    }
+
+    TimeLimits.QueueMemory queues() {
+        return queues;
     }
 
     Exchanges exchanges() {

@@ -7,7 +7,7 @@ package io.github.permitd;
  * <p>Say more callers arrive than a lock can serve, and each has a timeout of 1 s. Then the first waiter is always
  * about to leave, and each grant would meet a cancel. So the request asks to wait for only 0.9 s. The {@link Waiter}
  * ignores the refusal at that time, and the call ends at its timeout. A request that has met a short queue asks again
- * for the rest of its time instead.
+ * for the rest of its time instead, and the next calls ask for all of their time at once.
  */
 final class TimeLimits {
     /** After the end of the wait, a server gets this long to respond. It may look for a leader for 10 s. */
@@ -24,21 +24,31 @@ final class TimeLimits {
         ASK_AGAIN
     }
 
-    private enum Phase {
-        NOT_QUEUED_YET,
-        MET_LONG_QUEUE,
-        MET_SHORT_QUEUE,
-        USES_ALL_ITS_TIME
+    /** What the calls of one client have seen of queues. */
+    static final class QueueMemory {
+        /** Whether the last request to join a queue began at its front. */
+        private boolean lastWasShort;
     }
 
     private final double maxWait;
     private final double timeout;
-    private Phase phase = Phase.NOT_QUEUED_YET;
+    private final QueueMemory queues;
+    private boolean wasQueued;
+    private boolean metShortQueue;
 
-    /** The timeout is NEVER if the call has none. */
-    TimeLimits(double maxWait, double timeout) {
+    /** Whether the wait on the server is not shortened. */
+    private boolean usesAllItsTime;
+
+    /** The timeout is NEVER if the call has none. Any thread may call this constructor. */
+    TimeLimits(double maxWait, double timeout, QueueMemory queues) {
         this.maxWait = maxWait;
         this.timeout = timeout;
+        this.queues = queues;
+    }
+
+    /** Must be called before the first attempt. */
+    void start() {
+        usesAllItsTime = queues.lastWasShort;
     }
 
     double maxWait() {
@@ -51,17 +61,21 @@ final class TimeLimits {
 
     /** Returns the wait to ask the server for. A call that the {@link Window} has held back has a slow server. */
     double serverWait(boolean heldBack) {
-        if (!timesOutFirst() || phase == Phase.USES_ALL_ITS_TIME) {
+        if (!timesOutFirst()) {
             return maxWait;
+        }
+        if (usesAllItsTime) {
+            return timeout;
         }
         return timeout - (heldBack ? spikeTravelTime(timeout) : travelTime(timeout));
     }
 
     /** Notes a response "waiting". Only the first counts, since every waiter gets to the front in the end. */
     void queued(Message waiting) {
-        if (phase == Phase.NOT_QUEUED_YET) {
-            long ahead = Math.max(waiting.number("ahead"), waiting.number("ahead_total"));
-            phase = ahead < FRONT_SIZE ? Phase.MET_SHORT_QUEUE : Phase.MET_LONG_QUEUE;
+        if (!wasQueued) {
+            wasQueued = true;
+            metShortQueue = Math.max(waiting.number("ahead"), waiting.number("ahead_total")) < FRONT_SIZE;
+            queues.lastWasShort = metShortQueue;
         }
     }
 
@@ -70,10 +84,10 @@ final class TimeLimits {
         if (!timesOutFirst() || !refusal.text("kind").equals("no_permit")) {
             return Reaction.HANDLE_REFUSAL;
         }
-        if (phase != Phase.MET_SHORT_QUEUE) {
+        if (!metShortQueue || usesAllItsTime) {
             return Reaction.AWAIT_TIMEOUT;
         }
-        phase = Phase.USES_ALL_ITS_TIME;
+        usesAllItsTime = true;
         return Reaction.ASK_AGAIN;
     }
 

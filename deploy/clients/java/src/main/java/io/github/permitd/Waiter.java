@@ -85,7 +85,7 @@ final class Waiter<R> implements Window.Entry {
         this.request = request;
         loop = channel.loop();
         beganAt = loop.now();
-        limits = new TimeLimits(request.waitOf(consumes()).toNanos() / 1e6, request.timeoutMillis());
+        limits = new TimeLimits(request.waitOf(consumes()).toNanos() / 1e6, request.timeoutMillis(), channel.queues());
         waitDeadline = beganAt + limits.maxWait();
         fields = request.message(semaphore);
         // Servers remember each key for a minute, which is too costly for a consume that does not wait.
@@ -118,6 +118,7 @@ final class Waiter<R> implements Window.Entry {
 
     /** Starts the call's timeout, and sends the first attempt if there is a connection. */
     void start() {
+        limits.start();
         if (Double.isFinite(limits.timeout())) {
             EventLoop.Timer timer = loop.schedule(beganAt + limits.timeout(), this::timeOut);
             result.whenComplete((value, error) -> loop.cancel(timer));

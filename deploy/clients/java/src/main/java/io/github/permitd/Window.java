@@ -31,14 +31,15 @@ final class Window {
     private static final int MARKER_FROM = 16;
     private static final long MARKER_INTERVAL_MS = 50;
 
-    // A marker is late if its delay exceeds the first time, and the server has read it more than the second after it
-    // was written. Outside a spike, the third applies instead, which is above the jitter of a bad link.
+    // A marker is slow if its delay exceeds MARKER_LATE_MS. A slow marker begins a spike if the server has read it more
+    // than READ_LATE_CALM_MS after it was written, which is above the jitter of a bad link. In a spike, READ_LATE_MS
+    // makes it late.
     private static final long MARKER_LATE_MS = 100;
     private static final long READ_LATE_MS = 25;
     private static final long READ_LATE_CALM_MS = 500;
 
-    /** A spike lasts this long after a marker has shrunk the window. */
-    private static final long SPIKE_MEMORY_MS = 5000;
+    /** A spike lasts this long unless it begins anew. That bounds the harm of a wrong guess. */
+    private static final long SPIKE_LENGTH_MS = 10_000;
 
     // After so many late markers in a row at the smallest size, their delay is excused. Once callers leave, a spike is
     // more likely than a slow link, so it takes the second number.
@@ -77,7 +78,7 @@ final class Window {
     /** How many requests may be unread. It outlives a connection, since a spike does too. */
     private long size = CALM_SIZE;
 
-    /** The end of the spike, unless the window shrinks again. It outlives a connection too. */
+    /** The end of the spike, unless it begins anew. It outlives a connection too. */
     private double spikeEnd = Clock.LONG_AGO;
 
     // These are the numbers of the last request that was sent, is known to be read, and went before the last marker.
@@ -139,8 +140,13 @@ final class Window {
         pingTook(clock.now() - markerSentAt);
         double delay = markerDelay();
         boolean slow = delay > MARKER_LATE_MS;
-        boolean inSpike = clock.now() < spikeEnd || unread() + unsent.size() > CALM_SIZE;
-        boolean late = slow && readDelay > (inSpike ? READ_LATE_MS : READ_LATE_CALM_MS);
+        // A fast server can read a whole calm window within READ_LATE_CALM_MS, and still be too slow for the callers.
+        boolean overflows = size == CALM_SIZE && overrun && unread() + unsent.size() > CALM_SIZE;
+        if (slow && !unsent.isEmpty() && readDelay > (overflows ? READ_LATE_MS : READ_LATE_CALM_MS)) {
+            spikeEnd = clock.now() + SPIKE_LENGTH_MS;
+        }
+        boolean inSpike = clock.now() < spikeEnd;
+        boolean late = inSpike && slow && readDelay > READ_LATE_MS;
 
         futileMarkers = late && size <= smallestSize() ? futileMarkers + 1 : 0;
         boolean linkIsSlower = futileMarkers >= (overrun ? MAX_FUTILE_OVERRUN : MAX_FUTILE);
@@ -155,7 +161,6 @@ final class Window {
             size = CALM_SIZE;
         } else if (late) {
             size = Math.max(smallestSize(), Math.min(size, unread()) / 2);
-            spikeEnd = clock.now() + SPIKE_MEMORY_MS;
         } else {
             size = Math.min(CALM_SIZE, size + size / 2);
         }

@@ -7,12 +7,13 @@ import org.junit.jupiter.api.Test;
 class TimeLimitsTest {
     @Test
     void aCallIsShortOfTimeNearItsTimeoutOrTheDeadlineOfItsResponse() {
-        assertEquals(1501, shortOfTimeAfter(new TimeLimits(0, 2000)));
-        assertEquals(9001, shortOfTimeAfter(new TimeLimits(0, 10_000)));
-        assertEquals(19_001, shortOfTimeAfter(new TimeLimits(5000, Clock.NEVER)));
+        assertEquals(1501, shortOfTimeAfter(0, 2000));
+        assertEquals(9001, shortOfTimeAfter(0, 10_000));
+        assertEquals(19_001, shortOfTimeAfter(5000, Clock.NEVER));
     }
 
-    private static double shortOfTimeAfter(TimeLimits limits) {
+    private static double shortOfTimeAfter(double maxWait, double timeout) {
+        TimeLimits limits = new TimeLimits(maxWait, timeout, new TimeLimits.QueueMemory());
         VirtualClock clock = new VirtualClock();
         return clock.timeUntil(() -> limits.isShortOfTime(clock.now()));
     }

@@ -42,6 +42,7 @@ class WindowCasesTest {
     private static final class Case {
         private final VirtualClock clock = new VirtualClock();
         private final Window window = new Window(clock, this::sendMarker);
+        private final TimeLimits.QueueMemory queues = new TimeLimits.QueueMemory();
         private final List<String> effectsOnWatched = new ArrayList<>();
         private int requests;
         private int markers;
@@ -58,10 +59,11 @@ class WindowCasesTest {
             private boolean left;
 
             FakeCall(double wait, double timeout) {
-                limits = new TimeLimits(wait, timeout > 0 ? timeout : Clock.NEVER);
+                limits = new TimeLimits(wait, timeout > 0 ? timeout : Clock.NEVER, queues);
             }
 
             void begin() {
+                limits.start();
                 window.sendWhenRoom(this);
                 heldBack = !sent;
             }

@@ -39,7 +39,7 @@ class WindowTest {
     }
 
     @Test
-    void aNewConnectionKeepsOnlyTheSize() {
+    void aNewConnectionKeepsTheSize() {
         beginSpike();
         submit(100);
         window.markerAnswered(600);
@@ -52,6 +52,21 @@ class WindowTest {
         assertEquals(IntStream.range(0, 16).mapToObj(String::valueOf).toList(), sent);
         assertEquals(1, markers);
         assertEquals(1, sentAfterMarker(5000));
+    }
+
+    @Test
+    void aNewConnectionKeepsTheSpikeButNoExcuse() {
+        beginSpike();
+        submit(100);
+        for (int i = 0; i < 4; i++) {
+            sentAfterMarker(600);
+        }
+
+        window.clear();
+        window.pingTook(0);
+        submit(100);
+
+        assertEquals(16, sentAfterMarker(200));
     }
 
     @Test
