@@ -253,9 +253,16 @@ function definition(fields, before) {
 const saveEdit = (target, fields, before) =>
   editedFields(fields, before).length > 0 && save(target, "PUT", definition(fields, before))
 
+/**
+ * TakesFromCallers warns that an edit declares a semaphore which neither an operator nor a template defines.
+ * @param {{of: {name: string, declared: boolean, status: {template?: string}}}} props
+ */
+const TakesFromCallers = ({of: {name, declared, status}}) => !declared && !status.template && html`
+  <p>Saving a change takes <b><${Name} of=${name} /></b> from its callers. The limit and the rate that they name are then ignored, until you undeclare it.</p>`
+
 export const edit = s => ask({
   title: `Edit ${s.name}`,
-  body: html`<${Settings} of=${s.definition} /><${Detaches} template=${s.status.template} />
+  body: html`<${TakesFromCallers} of=${s} /><${Detaches} template=${s.status.template} /><${Settings} of=${s.definition} />
     <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
   verb: "Save the settings",
   run: fields => saveEdit(s, fields, s.definition),

@@ -146,7 +146,7 @@ export function Dialog() {
     field?.select?.()
   }, [asked])
   useEffect(() => { // in a long form, the error would be out of sight
-    if (error) ref.current?.querySelector("footer").scrollIntoView({block: "nearest"})
+    if (error) ref.current?.querySelector("form > .refused").scrollIntoView({block: "nearest"})
   }, [error])
   if (!asked) return null
   const run = async event => {

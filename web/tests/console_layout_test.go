@@ -3,6 +3,7 @@ package tests
 import (
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -129,4 +130,50 @@ func TestASparklineLeavesTheUnknownTimeEmpty(t *testing.T) {
 	})
 	v.runActions(size(1920))
 	v.screenshot("sparkline.png")
+}
+
+// inSight returns the condition that an element of the dialog is within the window, and that nothing covers its middle.
+func inSight(selector string) string {
+	const condition = `(e => {
+		const {x, y, width, height, bottom} = e.getBoundingClientRect()
+		return y >= 0 && bottom <= innerHeight && e.contains(document.elementFromPoint(x + width / 2, y + height / 2))
+	})(document.querySelector(%q))`
+	return fmt.Sprintf(condition, "dialog "+selector)
+}
+
+// The callers of mail name a limit and a rate. That opens two groups of settings, which do not fit into the window.
+func TestEditShowsSaveAndItsConsequenceWithoutScrolling(t *testing.T) {
+	t.Parallel()
+	const consequence = "Saving a change takes mail from its callers."
+	s := serve(t)
+	s.mustRequest("POST", "semaphores/mail/acquire", "limit=2&rate=5/s&ttl=1h")
+	v := openTab(t, s.url+"/#/semaphores/mail")
+
+	for _, screen := range [][2]int64{{1280, 900}, {390, 700}} {
+		v.runActions(window(screen[0], screen[1]))
+		v.click("Edit…")
+		v.waitUntil(inSight("footer .main"))
+		v.waitForText(consequence)
+		v.waitUntil(inSight("h2 + p"))
+		v.screenshot(fmt.Sprintf("edit-%dx%d.png", screen[0], screen[1]))
+
+		// The buttons must not cover the field that has the focus, or the error at the end of the form.
+		v.typeInto("backoff_max", "soon")
+		v.waitUntil(inSight("[name=backoff_max]"))
+		v.click("Save the settings")
+		v.waitUntil(inSight(".refused"))
+		v.screenshot(fmt.Sprintf("edit-refused-%dx%d.png", screen[0], screen[1]))
+		v.click("Cancel")
+	}
+
+	v.click("Edit…")
+	v.pictures("edit")
+	v.typeInto("description", "Outgoing mail")
+	v.submitDialog("Save the settings")
+	v.waitForText("Defined by\nan operator")
+	v.click("Edit…")
+	v.waitForText("Save the settings")
+	if got := v.evalText(`document.querySelector("dialog").innerText`); strings.Contains(got, consequence) {
+		t.Errorf("for a declared semaphore, got the dialog %q, want it without %q", got, consequence)
+	}
 }
