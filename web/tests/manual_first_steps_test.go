@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,9 +30,14 @@ func TestAServerThatIsNotInstalledSuggestsACommandThatWorks(t *testing.T) {
 	}
 }
 
-// quickStart returns the three lines of the block that follows make run in the README.
+// quickStart returns the three lines of the README's example with curl.
 func quickStart(t *testing.T) (acquire, response, release string) {
-	lines := strings.Split(blocksOf(readPage(t, "../../README.md"))[1].text, "\n")
+	blocks := blocksOf(readPage(t, "../../README.md"))
+	example := slices.IndexFunc(blocks, func(b block) bool { return strings.HasPrefix(b.text, "$ curl") })
+	if example < 0 {
+		t.Fatal("README.md has no example with curl, want one in its quick start")
+	}
+	lines := strings.Split(blocks[example].text, "\n")
 	return strings.TrimPrefix(lines[0], "$ "), lines[1], strings.TrimPrefix(lines[2], "$ ")
 }
 
@@ -61,6 +67,20 @@ func TestTheQuickStartAcquiresReleasesAndPrintsARefusal(t *testing.T) {
 	}
 }
 
+func TestTheWebRouteOfTheREADMERefusesAUsersFourthSearch(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, build(t))
+	r.save("../../README.md", "app.py")
+
+	got := r.mustRun(0, `python -c 'from app import app
+for user in ["192.0.2.1"] * 4 + ["192.0.2.2"]:
+    print(app.test_client().get("/search", environ_base={"REMOTE_ADDR": user}).status_code, end=" ")'`)
+
+	if want := "200 200 200 429 200"; got != want {
+		t.Errorf("for four searches of one user and one of another, got %q, want %q", got, want)
+	}
+}
+
 func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
@@ -75,7 +95,7 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 		r.stopServer() // A page may end on make quorum. The next command starts the single server with its data again.
 	}
 
-	// The README's first semaphore is not declared, so it is sure to exist only while its permits are held.
+	// The README's semaphore hello is not declared, so it is sure to exist only while its permits are held.
 	firstCall, _, _ := quickStart(t)
 	for range 2 {
 		r.mustRun(0, firstCall+" -d ttl=1h")
