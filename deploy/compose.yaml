@@ -1,4 +1,4 @@
-# Three Redis servers and two permitd, on this machine at 7707 and 7708. It needs Compose 2:
+# Three Redis servers and two permitd, on this machine at 7707 and 7708. It needs Compose 2.24 or later:
 #
 #	docker compose up
 #	docker compose --profile observe up	with Prometheus at 9090 and Grafana at 3000

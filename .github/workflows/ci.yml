@@ -1,5 +1,6 @@
-# Every push runs .ci/run, govulncheck, the portable tests on other systems, the image, and the newest versions of Go, the runtimes and
-# the balancers. A tag also runs make release-check, and then publishes what make release has made. Other pushes run five of its steps.
+# Each push to main, each pull request and each tag runs .ci/run, govulncheck, the portable tests on other systems, the
+# image, and the newest versions of Go, the runtimes and the balancers. A tag also runs make release-check, and then
+# publishes what make release has made. The other runs have five steps of make release-check instead.
 name: CI
 on:
   push:

@@ -177,7 +177,8 @@ func warnOfEmptyNewNames(ctx context.Context, cmd *cobra.Command, c *client.Clie
 	events, _ := c.Events(ctx, "") // A refill must not fail for its warning.
 	isRecentLoss := func(e client.Event) bool { return e.Type == "budgets_emptied" && time.Since(e.At) < time.Hour }
 	if slices.ContainsFunc(events, isRecentLoss) {
-		cli.Warn(cmd, "for an hour after the loss of data, a new name still starts empty unless it has a template; "+
+		cli.Warn(cmd, "for an hour after the loss of data, "+
+			"a new name with a slow rate still starts empty unless it has a template; "+
 			"if callers name rates for new names, give those a template, and refill that template: "+
 			"see /docs/data-loss#a-rate-for-each-user")
 	}
