@@ -21,8 +21,10 @@ final class Threads {
     private static final long IDLE_AFTER_CLOSE_MS = 20;
     private static final long RETRY_MS = 200;
 
-    private static final ThreadPoolExecutor WORKERS = new ThreadPoolExecutor(
+    /** Only tests use it directly. All other code must call {@link #execute}. */
+    static final ThreadPoolExecutor WORKERS = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, IDLE_MS, TimeUnit.MILLISECONDS, new SynchronousQueue<>(), Threads::daemon);
+
     private static final ScheduledThreadPoolExecutor TIMER = new ScheduledThreadPoolExecutor(1, Threads::daemon);
     private static int openClients;
 

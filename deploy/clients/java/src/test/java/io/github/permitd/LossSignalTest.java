@@ -56,7 +56,7 @@ class LossSignalTest {
 
     @Test
     void futuresWithoutAListenerShareOneThread() throws Exception {
-        ThreadPoolExecutor pool = (ThreadPoolExecutor) Futures.POOL;
+        ThreadPoolExecutor pool = Threads.WORKERS;
         List<CompletableFuture<LeaseLostException>> futures = subscribe(2000);
         long before = pool.getTaskCount();
 
