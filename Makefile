@@ -161,7 +161,7 @@ chaos: tools ## kill, stop, cut off and empty real processes for CHAOSTIME=2m, r
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=RandomPrograms -sim.seeds=20
 	$(GO) test -count=1 -timeout 0 ./deploy/tests/conformance -run=Alike/frozen -outage=70s
 
-redis-matrix: ## test nodes and failover on the newest Redis and Valkey (needs micromamba or conda)
+redis-matrix: ## test nodes and failover on Redis 7.4 and the newest Redis and Valkey (needs micromamba or conda)
 	deploy/redis-matrix.sh
 
 ##@ Other checks and measurements
