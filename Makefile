@@ -1,7 +1,7 @@
 # Every target is a line of `make help`, and each line that begins with ##@ is a heading there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci release-check deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci release-check deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck mutantcheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -109,6 +109,10 @@ apicheck: ## fail where the Go API or the OpenAPI document breaks programs writt
 openapicheck: ## fail where make openapi would change a document
 	@new=$$(mktemp -d) && $(MAKE) -s openapi/into INTO=$$new && \
 		for document in $$new/*; do cmp $$document openapi/$${document##*/} || exit 1; done && rm -rf $$new || { echo "run make openapi"; exit 1; }
+
+mutantcheck: ## fail where a mutant of make mutate or make model-check quotes source that no longer exists; runs no mutant
+	$(GO) test -vet=off -count=1 -tags mutate,modelcheck -run '^(TestMutants|TestModel.*FailsWithoutARule)$$/^$$' \
+		./engine ./engine/semaphore ./engine/quorum ./engine/redisnode ./engine/internal/mutation
 
 fmtcheck: ## fail where fmt would change something
 ifneq ($(filter go modules guests,$(FORMATTED)),)
