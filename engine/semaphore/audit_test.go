@@ -79,6 +79,9 @@ func audit(s *State, records map[string]string) error {
 	if err := auditRates(s, semaphores, records); err != nil {
 		return err
 	}
+	if err := auditRoom(s, semaphores); err != nil {
+		return err
+	}
 	markAllRecords(s, semaphores)
 	changes, events := s.Take()
 	for _, e := range events {

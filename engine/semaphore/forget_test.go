@@ -18,6 +18,30 @@ func newWorkloadWithRoomFor(t *testing.T, names int) *workload {
 	return w
 }
 
+// auditRoom recounts the room for rates, and checks that the idle lists have the names that may be forgotten.
+func auditRoom(s *State, semaphores []*semaphore) error {
+	var names, bytes int
+	for _, sem := range semaphores {
+		if (sem.undeclared || sem.definedByCallers()) && sem.def.HasBudgets() {
+			names++
+			bytes += s.footprint(sem)
+		}
+		key := idleKey{user: sem.creator, realm: sem.creatorRealm, hasRate: sem.def.HasBudgets()}
+		isListed := sem.idleList != nil
+		if isListed && (!sem.definedByCallers() || sem.idleList != s.idleLists[key]) {
+			return fmt.Errorf("%s is on the idle list %+v, where it does not belong", sem.name, sem.idleList.key)
+		}
+		if !isListed && sem.definedByCallers() && s.forgettableAt(sem) <= s.now && s.Next() > s.now {
+			return fmt.Errorf("%s may be forgotten, but is on no idle list", sem.name)
+		}
+	}
+	if s.rateNames.Used() != names || s.rateMemory.Used() != bytes {
+		return fmt.Errorf("the room for rates counts %d names with %d bytes, want %d with %d",
+			s.rateNames.Used(), s.rateMemory.Used(), names, bytes)
+	}
+	return nil
+}
+
 // useLocks has a user take and release each lock, a second apart.
 func (w *workload) useLocks(user string, names ...string) {
 	w.Helper()

@@ -88,6 +88,7 @@ func (s *State) unload(sem *semaphore) {
 
 // countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be
 // unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
+// The bytes of any semaphore move to the quota that its current definition calls for.
 func (s *State) countCreated(sem *semaphore) {
 	names, memory := s.quotasOf(sem)
 	if s.unloadable(sem) && !sem.mustStayLoaded() {

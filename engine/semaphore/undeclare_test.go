@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -95,5 +96,61 @@ func TestAUserWithoutRoomForRatesAdoptsNoLockWithARate(t *testing.T) {
 
 	if limits := w.mustFind("db").def.Limits; limits != nil {
 		t.Errorf("got the budgets %+v, want none", limits.Budgets)
+	}
+}
+
+func TestUndeclareIgnoresTheConditionIfAbsent(t *testing.T) {
+	w := newWorkload(t)
+	w.mustDeclare("db", Definition{Limit: 1})
+
+	_, err := w.state.Undeclare(w.now, time.Unix(1, 0), "db", Condition{IfAbsent: true}, "ops")
+
+	if declared := w.mustFind("db").declared; err != nil || declared {
+		t.Errorf("got the error %v and declared=%v, want neither", err, declared)
+	}
+}
+
+func TestAWaiterAdoptsWithItsWholeDefinitionOrNotAtAll(t *testing.T) {
+	type outcome struct {
+		hasRate     bool
+		description string
+	}
+	for name, c := range map[string]struct {
+		create Definition
+		want   outcome
+	}{
+		"a description":                 {Definition{Limit: 1, Description: "mine"}, outcome{true, "mine"}},
+		"a setting that ends the lease": {Definition{Limit: 1, HoldMax: time.Minute}, outcome{}},
+	} {
+		w := newWorkload(t)
+		w.mustDeclare("db", Definition{Limit: 1})
+		w.consumeAt("db", "anna", 0, asLease)
+		w.consumeAt("db", "anna", 5, asLease, withLimit, func(a *Acquire) { a.Create, a.Wait = &c.create, time.Minute })
+
+		d := w.mustUndeclare("db").Definition
+
+		if got := (outcome{d.HasBudgets(), d.Description}); got != c.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+// Only a deleted trial has tenants when it is adopted. The ledger's sweep would drop their balances too, but only a
+// few hundred at a time.
+func TestAnAdoptionDropsTheBalancesOfAllTenantsImmediately(t *testing.T) {
+	w := newWorkload(t)
+	perTenant := map[string]map[string]Budget{"*": {rateBudget: perDay(1)}}
+	w.define("d*", Definition{Limit: 5, ObserveOnly: true, ShareBy: "user", Limits: &Limits{ShareBudgets: perTenant}})
+	w.consumeAt("db", "holder", 0, asLease)
+	for i := range 1000 {
+		w.consumeAt("db", fmt.Sprint("tenant", i), 0)
+	}
+	w.mustDeleteTemplate("d*")
+	before := w.state.BalanceQuota().Used
+
+	w.expectKind("the adoption", w.consumeAt("db", "anna", 0, func(a *Acquire) { a.Limit = 5 }), nil)
+
+	if after := w.state.BalanceQuota().Used; before == 0 || after != 0 {
+		t.Errorf("got %d bytes of balances before the adoption and %d after it, want some and then none", before, after)
 	}
 }
