@@ -135,8 +135,7 @@ func TestAWaiterAdoptsWithItsWholeDefinitionOrNotAtAll(t *testing.T) {
 	}
 }
 
-// Only a deleted trial has tenants when it is adopted. The ledger's sweep would drop their balances too, but only a
-// few hundred at a time.
+// Only a deleted trial has tenants when it is adopted. There are more of them than the ledger sweeps in one step.
 func TestAnAdoptionDropsTheBalancesOfAllTenantsImmediately(t *testing.T) {
 	w := newWorkload(t)
 	perTenant := map[string]map[string]Budget{"*": {rateBudget: perDay(1)}}
