@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 cache=${REDIS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/permitd}
 for package in redis-server valkey-server redis-server=7.4; do
-	prefix=$cache/$(echo "$package" | tr = -)
+	prefix=$cache/$(echo "$package" | tr '=' -)
 	[ -x "$prefix/bin/redis-server" ] && continue # Valkey has that name, too
 	conda=$(command -v micromamba || command -v mamba || command -v conda) || {
 		echo "$package comes from conda-forge: please install micromamba" >&2
