@@ -83,7 +83,8 @@ export class Limiter {
     }
     const {concurrency, failOpen = false, unavailableAfter = unavailableAfterDefault, ...defaults} =
       checkedOptions(options, "a limiter", ["concurrency", "failOpen", "unavailableAfter"])
-    if (concurrency !== undefined && !(Number.isInteger(concurrency) && concurrency > 0)) {
+    // An undefined concurrency is refused too, because a misspelt setting would otherwise lift the limit.
+    if ("concurrency" in options && !(Number.isInteger(concurrency) && Number(concurrency) > 0)) {
       throw new TypeError("concurrency must be a whole number from 1")
     }
     if (typeof failOpen !== "boolean") throw new TypeError("failOpen must be true or false")

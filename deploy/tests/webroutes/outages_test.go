@@ -57,10 +57,7 @@ func refuseInAnOutage(s *site) {
 	for process := range s.apps {
 		s.wantHeader(s.get(process, "anna").want(http.StatusServiceUnavailable), "Retry-After", "1")
 	}
-	// A request that asked permitd would wait for this long, so a prompt 503 shows that it has not asked.
-	patient := s.order("anna")
-	patient.Call.Wait = "10m"
-	s.send(0, patient).want(http.StatusServiceUnavailable)
+	s.get(0, "anna").want(http.StatusServiceUnavailable)
 	s.awaitWarning(0, "answers 503")
 
 	s.startServer()
@@ -71,7 +68,7 @@ func refuseInAnOutage(s *site) {
 
 // The request from before the outage still counts in its own process, but the other process cannot know of it.
 func failOpenInAnOutage(s *site) {
-	s.options = options{Concurrency: 1, Rate: "1/h", FailOpen: true}
+	s.options = options{Concurrency: 1, Rate: "1/h", FailOpen: true, UnavailableAfter: "10m"}
 	holder, gate := s.hold(0, "anna")
 
 	s.server.Kill()
@@ -80,7 +77,10 @@ func failOpenInAnOutage(s *site) {
 	s.awaitWarning(0, "fails open")
 	other, otherGate := s.hold(1, "anna")
 	s.get(1, "anna").want(http.StatusTooManyRequests)
-	s.get(1, "ben").want(http.StatusOK)
+	// A request that asked permitd would try to connect for ten minutes, so an answer shows that it has not asked.
+	patient := s.order("ben")
+	patient.Call.Wait = "10m"
+	s.send(1, patient).want(http.StatusOK)
 	otherGate.close()
 	other.want(http.StatusOK)
 	s.awaitStatus(1, "anna", http.StatusOK) // The rate is used up, and passes.

@@ -1,8 +1,10 @@
 package webroutes
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
+	"os"
 	"strconv"
 	"strings"
 
@@ -21,6 +23,7 @@ var scenarios = []struct {
 	{name: "each user has a name", run: nameEachUser},
 	{name: "a mistake gives 500", run: answerMistakes},
 	{name: "a policy chooses its status", run: passOnADenial},
+	{name: "an unavailable policy is no outage", run: refuseWhileAPolicyFails},
 	{name: "a trial sends no headers", run: hideATrial},
 	{name: "a stream holds its permit", run: holdDuringAStream},
 	{name: "a caller leaves while it waits", run: leaveWhileWaiting},
@@ -109,6 +112,26 @@ func passOnADenial(s *site) {
 	upload.Call.Attributes = map[string]string{"bytes": "many"}
 	if got := s.send(0, upload).want(http.StatusForbidden).Get("Retry-After"); got != "" {
 		s.Errorf("got Retry-After: %s, want none, since waiting cannot help", got)
+	}
+}
+
+// The server answers 503 because its policy crashes. If that counted as an outage, fail_open would bypass the policy.
+func refuseWhileAPolicyFails(s *site) {
+	crashesAtWeightTwo, err := os.ReadFile("../../../policies/testdata/crash-rust.wasm")
+	testenv.NoError(s, err)
+	_, err = s.operator.PutPolicy(s.Context(), "crash", bytes.NewReader(crashesAtWeightTwo))
+	testenv.NoError(s, err)
+	s.putTemplate(client.Definition{Limit: 5, Policy: client.Chain(
+		client.Binding{Name: "builtin:size", Config: "bytes 1000"},
+		client.Binding{Name: "crash", OnFault: "unavailable"},
+	)})
+
+	for process, concurrency := range []int{0, 5} {
+		s.options = options{Concurrency: concurrency, FailOpen: true}
+		upload := s.order("anna")
+		upload.Call.Attributes = map[string]string{"bytes": "2000"}
+
+		s.wantHeader(s.send(process, upload).want(http.StatusServiceUnavailable), "Retry-After", "1")
 	}
 }
 

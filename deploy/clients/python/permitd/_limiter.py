@@ -8,16 +8,16 @@ finds no server starts an outage. During an outage no request asks, and a probe 
 import asyncio
 import shlex
 import sys
-import weakref
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypedDict, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from ._channel import Channel, closed_error
 from ._client import AsyncClient, AsyncLease, Client, Lease, _wait
 from ._clock import Duration, now, seconds
 from ._log import warn
-from ._loop import sleep
+from ._loop import background_loop, sleep
 from ._request import Asked, Problem, Request, ask_like
 from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, rate_limit_headers, whole_seconds
 from ._user_names import User, check_limiter_name, semaphore_of
@@ -41,10 +41,6 @@ NO_LIMIT = 'a limiter takes no limit: use rate="100/m" for requests over time, o
 NO_MIDDLEWARE = (
     "a limiter with concurrency holds its permit until the response has ended, but no response is in progress here: "
     f"call admit in a route, and add the middleware: {ADD_MIDDLEWARE}"
-)
-ASYNC_UNDER_WSGI = (
-    "under WSGI the event loop of an async view ends before the response, so an AsyncLimiter cannot hold a permit: "
-    "use a Limiter with a Client, or serve and test the application with ASGI"
 )
 
 LeaseT = TypeVar("LeaseT", Lease, AsyncLease)
@@ -76,7 +72,7 @@ class _SharedState:
     """The state of all limiters with the same client and name, since a handler may make one for each request."""
 
     settings: object
-    watchdogs: dict[Channel, Watchdog] = field(default_factory=dict)
+    watchdogs: WeakKeyDictionary[Channel, Watchdog] = field(default_factory=WeakKeyDictionary)
     # probes has a task for each channel that is in an outage.
     probes: dict[Channel, asyncio.Task[None]] = field(default_factory=dict)
     # local_permits has the running requests of a limiter with fail_open, by semaphore and slot. Threads take a slot
@@ -85,7 +81,7 @@ class _SharedState:
     warned: set[str] = field(default_factory=set)
 
 
-_states: weakref.WeakKeyDictionary[Client | AsyncClient, dict[str, _SharedState]] = weakref.WeakKeyDictionary()
+_states: WeakKeyDictionary[Client | AsyncClient, dict[str, _SharedState]] = WeakKeyDictionary()
 
 
 def _shared_state(client: Client | AsyncClient, name: str, settings: object) -> _SharedState:
@@ -200,8 +196,9 @@ class _BaseLimiter(Generic[LeaseT]):
 
     async def _await_grant(self, channel: Channel, asked: Asked, response: Response) -> Asked:
         """Returns the attempt that was granted. It asks again after a failed connection, and with another limit."""
-        watchdog = self._state.watchdogs.get(channel) or self._new_watchdog(channel)
-        call = Call(asked, response)
+        watchdogs = self._state.watchdogs
+        watchdog = watchdogs.get(channel) or watchdogs.setdefault(channel, Watchdog(self._unavailable_after))
+        call = Call(channel, asked, response)
         watchdog.watch(call)
         try:
             while True:
@@ -223,13 +220,6 @@ class _BaseLimiter(Generic[LeaseT]):
                     asked.message["limit"] = existing
         finally:
             watchdog.forget(call)
-
-    def _new_watchdog(self, channel: Channel) -> Watchdog:
-        watchdogs = self._state.watchdogs
-        for old in list(watchdogs):
-            if old.loop.is_closed():  # Under WSGI, each async view has a loop of its own.
-                watchdogs.pop(old, None)
-        return watchdogs.setdefault(channel, Watchdog(channel, self._unavailable_after))
 
     def _refusal_for(self, problem: Problem) -> Refused | None:
         """Returns None if the problem is a mistake of the program or of its configuration."""
@@ -339,13 +329,14 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
 
         Under ASGIMiddleware, a request whose caller disconnects leaves the queue."""
         asked, response = self._prepare(user, options)
-        if self._concurrency and response.is_wsgi:
-            raise RuntimeError(ASYNC_UNDER_WSGI)
         response.unawaited += 1
 
         async def admit() -> Admission[AsyncLease]:
             response.unawaited -= 1
-            return await self._decide(asked, response)
+            decision = self._decide(asked, response)
+            if response.is_wsgi:  # This event loop ends with the view, but a permit or an outage lasts longer.
+                return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(decision, background_loop()))
+            return await decision
 
         return admit()
 

@@ -23,10 +23,11 @@ CHECKS_MIN = 8
 class Call:
     """One call of admit that awaits its answer."""
 
+    channel: Channel
     # asked is the latest attempt.
     asked: Asked
     response: Response
-    # is_new says that the call began after the last check. Most calls end before the next but one.
+    # is_new says that the call began after the last check, so it has not been silent for a whole interval.
     is_new: bool = True
     # silence is how long the call has been neither answered nor waiting its turn in a server's queue.
     silence: float = 0
@@ -35,8 +36,7 @@ class Call:
 class Watchdog:
     """Watches the calls of one limiter on one channel. All methods must run in the channel's event loop."""
 
-    def __init__(self, channel: Channel, unavailable_after: float) -> None:
-        self._channel = channel
+    def __init__(self, unavailable_after: float) -> None:
         self._unavailable_after = unavailable_after
         self._interval = min(CHECK_EVERY, unavailable_after / CHECKS_MIN)
         self._calls: set[Call] = set()
@@ -71,6 +71,6 @@ class Watchdog:
         is_waiting_its_turn = call.asked.queued and now() < call.asked.deadline
         call.silence = 0 if is_waiting_its_turn else call.silence + self._interval
         if call.response.has_caller_left():
-            self._channel.give_up(call.asked, NoPermit("no_permit", "the caller has left"))
+            call.channel.give_up(call.asked, NoPermit("no_permit", "the caller has left"))
         elif self.is_overdue(call):
-            self._channel.give_up(call.asked)
+            call.channel.give_up(call.asked)

@@ -67,6 +67,7 @@ test("the constructor refuses what would not limit as expected", t => {
     [{rate: undefined}, /rate must be a string/],
     [{concurrency: 0}, /concurrency must be a whole number/],
     [{concurrency: "2"}, /concurrency must be a whole number/],
+    [{rate: "5/m", concurrency: undefined}, /concurrency must be a whole number/],
     [{failOpen: "false"}, /failOpen must be true or false/],
     [{wait: "soon"}, /wait must be a duration/],
     [{unavailableAfter: 0}, /unavailableAfter must be positive/],

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import permitd
 import pytest
-from fastapi import Depends, FastAPI, Request, Response, WebSocket, WebSocketDisconnect
+from fastapi import BackgroundTasks, Depends, FastAPI, Request, Response, WebSocket, WebSocketDisconnect
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.testclient import TestClient
 from support import ASGICall, await_equal, await_equal_async, in_use, status
@@ -66,6 +66,21 @@ def test_a_plain_dependency_holds_a_permit_and_settles_its_cost(app, permitd_cli
     assert TestClient(app).get("/").json() == 1
     await_equal(lambda: in_use("export/anna"), 0)
     assert TestClient(app).get("/").headers["RateLimit"].startswith('"requests";a=3;')
+
+
+def test_a_background_task_keeps_the_permit(app):
+    exports, while_running = limiter("export", concurrency=1), []
+
+    @app.get("/")
+    async def route(tasks: BackgroundTasks):
+        lease = (await exports.admit("anna")).lease
+        tasks.add_task(lambda: while_running.append((in_use("export/anna"), lease.validity() > 0)))
+
+    with TestClient(app) as client:
+        client.get("/")
+        await_equal(lambda: in_use("export/anna"), 0)
+
+    assert while_running == [(1, True)]
 
 
 def test_a_refusal_passes_other_middlewares_and_mounts():

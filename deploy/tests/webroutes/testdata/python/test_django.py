@@ -78,7 +78,8 @@ def replacing(get_response):
 
 
 @pytest.mark.parametrize("outer", [[], [f"{__name__}.replacing"]])
-@pytest.mark.parametrize(("client", "url"), [(Client, "/plain"), (AsyncClient, "/plain"), (AsyncClient, "/awaiting")])
+@pytest.mark.parametrize("client", [Client, AsyncClient])
+@pytest.mark.parametrize("url", ["/plain", "/awaiting"])
 def test_a_test_client_gets_a_refusal_and_releases(client, url, outer):
     async def get_async():
         responses = [await client().get(url) for _ in range(3)]
@@ -101,12 +102,11 @@ def test_the_test_client_holds_a_permit_until_a_stream_is_read():
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize(("url", "message"), [("/forgetting", "never awaited"), ("/awaiting", "under WSGI")])
-def test_a_mistake_gives_500(url, message):
-    response = Client(raise_request_exception=False).get(url)
+def test_a_missing_await_gives_500():
+    response = Client(raise_request_exception=False).get("/forgetting")
 
     assert response.status_code == 500
-    assert message in str(response.exc_info[1])
+    assert "never awaited" in str(response.exc_info[1])
 
 
 @pytest.fixture

@@ -1,6 +1,8 @@
 """WSGIMiddleware, by itself and in Flask."""
 
+import asyncio
 import io
+import socket
 from wsgiref.validate import validator
 
 import permitd
@@ -66,16 +68,34 @@ def test_the_test_client_holds_a_permit_until_the_response_ends(app, permitd_cli
     await_equal(lambda: in_use("export/anna"), 0)
 
 
-def test_an_async_view_can_have_a_rate_but_no_concurrency(app):
-    permits = permitd.AsyncClient()
-    limiters = {
-        "search": permitd.AsyncLimiter(permits, "search", rate="1/h"),
-        "export": permitd.AsyncLimiter(permits, "export", concurrency=1),
-    }
+def test_an_async_view_holds_its_permit_beyond_its_event_loop(app):
+    exports = permitd.AsyncLimiter(permitd.AsyncClient(), "export", concurrency=1)
 
-    @app.get("/<name>")
-    async def route(name):
-        await limiters[name].admit("anna")
+    @app.get("/")
+    async def route():
+        await exports.admit("anna")
+        return send_file(io.BytesIO(b"x" * 100_000), mimetype="text/plain")
+
+    response = app.test_client().get("/")
+    assert (response.status_code, app.test_client().get("/").status_code) == (200, 429)
+
+    response.close()
+    await_equal(lambda: in_use("export/anna"), 0)
+
+
+def test_async_views_know_of_an_outage_that_an_earlier_one_has_met(app, caplog):
+    @app.get("/")
+    async def route():
+        await searches.admit("anna")
         return "ok"
 
-    assert [app.test_client().get(path).status_code for path in ("/search", "/search", "/export")] == [200, 429, 500]
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        permits = permitd.AsyncClient(f"http://127.0.0.1:{deaf.getsockname()[1]}")
+        searches = permitd.AsyncLimiter(permits, "search", rate="1/h", fail_open=True)
+
+        statuses = [app.test_client().get("/").status_code for _ in range(3)]
+        asyncio.run(permits.close())
+
+    assert statuses == [200, 200, 200]
+    await_equal(lambda: sum("fails open" in text for text in caplog.messages), 1)
