@@ -166,13 +166,12 @@ export class Limiter {
    * @returns {Promise<Lease | Consumed>}
    */
   async #request(semaphore, options, response) {
-    const began = performance.now()
-    /** @type {(total: number) => number} */
-    const remainderOf = total => Math.max(0, began + total - performance.now())
+    const waitEnd = performance.now() + Number(options.wait)
+    let giveUpAt = performance.now() + this.#unavailableAfter
     let limit = this.#concurrency
     for (;;) {
-      const wait = remainderOf(Number(options.wait))
-      const timeout = wait + Math.max(attemptTimeMin, remainderOf(this.#unavailableAfter))
+      const wait = timeUntil(waitEnd)
+      const timeout = wait + Math.max(attemptTimeMin, timeUntil(giveUpAt))
       const watch = wait > 0 ? watchWait(response, this.#unavailableAfter) : undefined
       const request = {...options, ...watch?.options, limit, wait, timeout}
       try {
@@ -184,7 +183,9 @@ export class Limiter {
           limit = existingLimit
           continue
         }
-        const givesUp = this.#failOpen || this.#shared.hasOutage || remainderOf(this.#unavailableAfter) <= retryDelay
+        // The time in a server's queue is no part of an outage.
+        if (watch) giveUpAt = watch.silentSince() + this.#unavailableAfter
+        const givesUp = this.#failOpen || this.#shared.hasOutage || timeUntil(giveUpAt) <= retryDelay
         if (givesUp || !isUnavailable(error)) throw error
       } finally {
         watch?.stop()
@@ -501,15 +502,19 @@ function sendBatch() {
  * Ends a wait if its caller leaves, or if no server has had the request in its queue for unavailableAfter.
  * @param {Response} response may be undefined.
  * @param {number} unavailableAfter
- * @returns {{options: Request, stop: () => void}} the options for the call, and a function to call after it
+ * @returns {{options: Request, silentSince: () => number, stop: () => void}} The call takes options, and stop must
+ *   follow it. silentSince returns when the call began, or when it last lost its server.
  */
 function watchWait(response, unavailableAfter) {
   const controller = new AbortController()
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let silence
+  let silentSince = 0
   const noteSilence = () => {
+    if (silence) return
+    silentSince = performance.now()
     // If a handler has blocked the event loop, the answer may have arrived. Node reads it before an immediate.
-    silence ??= setTimeout(() => setImmediate(() => {
+    silence = setTimeout(() => setImmediate(() => {
       if (silence) controller.abort(Object.assign(new Error("no server answers"), {kind: "unavailable"}))
     }), unavailableAfter)
   }
@@ -527,6 +532,7 @@ function watchWait(response, unavailableAfter) {
         else noteSilence()
       },
     },
+    silentSince: () => silentSince,
     stop() {
       noteAnswer()
       stopListening?.()
@@ -598,6 +604,9 @@ function onClose(response, f) {
   else for (const emitter of emitters) emitter.on("close", closed)
   return stop
 }
+
+/** @type {(time: number) => number} */
+const timeUntil = time => Math.max(0, time - performance.now())
 
 /** @type {(ms: number) => Promise<void>} */
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))

@@ -251,6 +251,25 @@ test("pipelined requests free their permits when the connection closes", async t
   await awaitInUse("pipelined/anna", 0)
 })
 
+// If the time in the queue counted, a short restart would be an outage, and give 503 to all users.
+test("a failed connection is retried, also after a long time in the queue", async t => {
+  const warnings = recordWarnings(t)
+  const unavailableAfter = 1000
+  const permits = newClient(t)
+  const {mock} = t.mock.method(permits, "consume", async () => ({budgets: {requests: {quota: 1, window_ms: 1000}}}))
+  mock.mockImplementationOnce(async (semaphore, {onWaiting}) => {
+    onWaiting({ahead: 0})
+    await sleep(unavailableAfter)
+    const error = Object.assign(new Error("the connection is refused"), {kind: "unavailable"})
+    onWaiting({error})
+    throw error
+  })
+
+  await new Limiter(permits, "queued", {rate: "1/s", wait: unavailableAfter, unavailableAfter}).admit("anna")
+
+  assert.deepEqual([mock.callCount(), warnings()], [2, []])
+})
+
 test("an outage does not keep a program alive", () => {
   const program = `
     const {Permitd} = await import("${import.meta.resolve("../../../../web/static/permitd.js")}")
