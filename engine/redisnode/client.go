@@ -49,7 +49,8 @@ func (n *Node) findLogin(ctx context.Context) (user, password string, _ error) {
 	if err == nil {
 		err = n.login.try(addr, func(as login) error {
 			user, password = as.user, as.password
-			return explain(n.queryOnce(ctx, addr, as, func(c *redis.Client) error { return c.HLen(ctx, n.state).Err() }))
+			readState := func(c *redis.Client) error { return c.HLen(ctx, n.stateKey).Err() }
+			return explain(n.queryOnce(ctx, addr, as, readState))
 		})
 	}
 	if err != nil {

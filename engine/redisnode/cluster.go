@@ -26,7 +26,7 @@ const memberLookupTimeout = time.Second
 func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	var nodes string
 	err := n.query(ctx, host, n.login, func(c *redis.Client) error {
-		err := c.HLen(ctx, n.state).Err()
+		err := c.HLen(ctx, n.stateKey).Err()
 		if _, moved := redis.IsMovedError(err); err != nil && !moved {
 			return err
 		}
@@ -90,7 +90,7 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 			reference.host, describe(all))
 	}
 	if reference.ids != nil {
-		n.ids.Store(reference.ids)
+		n.memberIDs.Store(reference.ids)
 	}
 	return master, nil
 }
@@ -133,7 +133,7 @@ func (n *Node) askRunID(ctx context.Context, host string) (a answer) {
 
 // clusterIDs returns the members of the cluster that the last lookup found; nil if they are unknown.
 func (n *Node) clusterIDs() []string {
-	ids, _ := n.ids.Load().([]string)
+	ids, _ := n.memberIDs.Load().([]string)
 	return ids
 }
 

@@ -99,10 +99,10 @@ func (c *conn) prepare(ctx context.Context) error {
 	for _, script := range scripts {
 		loaded = append(loaded, pipe.ScriptLoad(ctx, script.text))
 	}
-	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.state, c.node.reload})
-	foreign := pipe.EvalSha(ctx, foreignScript.hash, []string{c.node.state, c.node.reload})
-	unused := pipe.EvalSha(ctx, unusedScript.hash, []string{c.node.state}, storage.PrefixesOfUse)
-	promised := pipe.HGet(ctx, c.node.state, ".promised")
+	missing := pipe.EvalSha(ctx, rightsScript.hash, []string{c.node.stateKey, c.node.reloadKey})
+	foreign := pipe.EvalSha(ctx, foreignScript.hash, []string{c.node.stateKey, c.node.reloadKey})
+	unused := pipe.EvalSha(ctx, unusedScript.hash, []string{c.node.stateKey}, storage.PrefixesOfUse)
+	promised := pipe.HGet(ctx, c.node.stateKey, ".promised")
 	_, err := pipe.Exec(ctx)
 	s, err := query.result(c.node.mode, err)
 	if err != nil {
@@ -176,7 +176,7 @@ func (c *conn) runScript(ctx context.Context) (any, error) {
 // beginScript resets c.args to a call of script with args. The caller may append more arguments before runScript.
 func (c *conn) beginScript(script *script, args ...any) {
 	const keyCount = 2
-	c.args = append(c.args[:0], "EVALSHA", &script.hash, keyCount, &c.node.state, &c.node.reload)
+	c.args = append(c.args[:0], "EVALSHA", &script.hash, keyCount, &c.node.stateKey, &c.node.reloadKey)
 	c.args = append(c.args, args...)
 }
 
@@ -191,7 +191,8 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	query := queueServerQuery(ctx, pipe)
 	// Without a term, promise.lua only reads the record.
 	durable := c.server.keepsData(false)
-	answer := pipe.EvalSha(ctx, promiseScript.hash, []string{c.node.state, c.node.reload}, c.incarnationID, durable)
+	keys := []string{c.node.stateKey, c.node.reloadKey}
+	answer := pipe.EvalSha(ctx, promiseScript.hash, keys, c.incarnationID, durable)
 	room := pipe.EvalSha(ctx, roomScript.hash, nil)
 	_, err := pipe.Exec(ctx)
 	s, err := query.result(c.node.mode, err)
@@ -221,7 +222,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	}
 	record := c.decodeRecord(reply)
 	if record.Cluster == "" { // rule: the keys of a node without a label are checked again
-		foreign := c.redis.EvalSha(ctx, foreignScript.hash, []string{c.node.state, c.node.reload})
+		foreign := c.redis.EvalSha(ctx, foreignScript.hash, []string{c.node.stateKey, c.node.reloadKey})
 		if err := refuseForeignKey(foreign); err != nil {
 			return quorum.Record{}, err
 		}
@@ -363,7 +364,7 @@ func (c *conn) scan(
 		return nil, "", false, err
 	}
 	pipe := c.redis.Pipeline()
-	scan := pipe.HScan(ctx, c.node.state, at, "", int64(c.scale*quorum.MergeMax))
+	scan := pipe.HScan(ctx, c.node.stateKey, at, "", int64(c.scale*quorum.MergeMax))
 	remembers, err = c.execAndCheckPromise(ctx, pipe, p)
 	fields, at = scan.Val()
 	return fields, strconv.FormatUint(at, 10), remembers, err
@@ -373,7 +374,7 @@ func (c *conn) scan(
 func (c *conn) execAndCheckPromise(
 	ctx context.Context, pipe redis.Pipeliner, p quorum.Promise,
 ) (remembers bool, err error) {
-	check := pipe.EvalSha(ctx, readScript.hash, []string{c.node.state, c.node.reload}, c.encodedVote(p), "")
+	check := pipe.EvalSha(ctx, readScript.hash, []string{c.node.stateKey, c.node.reloadKey}, c.encodedVote(p), "")
 	if _, err := pipe.Exec(ctx); err != nil {
 		return false, explain(err)
 	}

@@ -134,16 +134,16 @@ func (n *Node) verify(chain []*x509.Certificate, host string) error {
 
 // readRoots reads the CA file, so that it can be renewed. After an error its previous version stays in use.
 func (n *Node) readRoots() error {
-	if n.ca == "" || !n.tls {
+	if n.caFile == "" || !n.tls {
 		return nil
 	}
-	pem, err := readPEM(n.ca)
+	pem, err := readPEM(n.caFile)
 	if err != nil {
 		return fmt.Errorf("certificates of Redis: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {
-		return fmt.Errorf("no PEM certificate in %s", n.ca)
+		return fmt.Errorf("no PEM certificate in %s", n.caFile)
 	}
 	n.roots.Store(roots)
 	return nil
@@ -152,11 +152,11 @@ func (n *Node) readRoots() error {
 // certificate reads the client certificate for each connection, so that it can be renewed. It is empty if none is
 // configured.
 func (n *Node) certificate() (*tls.Certificate, error) {
-	if n.cert == "" && n.key == "" {
+	if n.certFile == "" && n.keyFile == "" {
 		return &tls.Certificate{}, nil
 	}
-	cert, certErr := readPEM(n.cert)
-	key, keyErr := readPEM(n.key)
+	cert, certErr := readPEM(n.certFile)
+	key, keyErr := readPEM(n.keyFile)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err := cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, fmt.Errorf("client certificate for Redis: %w", err)
@@ -211,7 +211,7 @@ func (d *dialer) explain(err error) error {
 		return errors.New("it closed the new connection during the TLS handshake, as Redis does at its maxclients")
 	case !d.certRequested:
 		return err
-	case d.node.cert == "":
+	case d.node.certFile == "":
 		return fmt.Errorf("%w: Redis requires a client certificate: pass --redis-cert and --redis-key",
 			quorum.ErrInvalidNode)
 	}

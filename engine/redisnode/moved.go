@@ -56,7 +56,7 @@ func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 }
 
 // leave takes the error with which the connection is about to end, and returns it. If the address has moved, leave
-// first marks the old primary as having lost data, and sets quorum.Record.Left there. A permitd replica that learns of
+// first marks the old primary as having lost data, and sets quorum.Record.Left there. A permitd server that learns of
 // the move later then waits for the new primary, instead of being elected on the old one.
 func (c *conn) leave(ctx context.Context, why error) error {
 	if errors.Is(why, errAddressMoved) { // rule: a primary is marked when its address has moved
@@ -66,20 +66,20 @@ func (c *conn) leave(ctx context.Context, why error) error {
 	return why
 }
 
-// serverHistory remembers which servers have been the node.
-type serverHistory struct {
+// redisHistory remembers which Redis processes have been the node.
+type redisHistory struct {
 	mu           sync.Mutex
 	incarnations []string    // incarnations has each server's serverInfo.incarnationID, the present server's last.
 	last         quorum.Last // last is the batch that the present server has last shown or acknowledged.
 }
 
-func (t *serverHistory) lastBatch() quorum.Last {
+func (t *redisHistory) lastBatch() quorum.Last {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.last
 }
 
-func (t *serverHistory) setLastBatch(last quorum.Last) {
+func (t *redisHistory) setLastBatch(last quorum.Last) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.last = last
@@ -91,7 +91,7 @@ func (t *serverHistory) setLastBatch(last quorum.Last) {
 //
 // The signs are that the server has had the address before, or that its last batch is older than one seen at the
 // address. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
-// serverHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch
+// redisHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch
 // since.
 func (c *conn) distrustIfOutdated(
 	ctx context.Context, record quorum.Record, newestSeen quorum.Last,
@@ -107,7 +107,7 @@ func (c *conn) distrustIfOutdated(
 	if outdated && (looksIntact || record.Left) { // rule: an outdated server is put out
 		// The mark .left goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
 		defer c.closeAfter(ctx)()
-		if err := c.redis.HDel(ctx, c.node.state, ".fields", ".left").Err(); err != nil {
+		if err := c.redis.HDel(ctx, c.node.stateKey, ".fields", ".left").Err(); err != nil {
 			return quorum.Record{}, explain(err)
 		}
 		record.Remembers = false

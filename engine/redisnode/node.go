@@ -1,26 +1,26 @@
-// Package redisnode keeps the state on a Redis server: a quorum.Node.
+// Package redisnode is a quorum.Node that keeps the state in Redis.
 //
 // The hash PREFIX:state has the state, and the node's record, which is what the node stores about itself. A reload, in
-// which the leader copies its whole state to the node, collects in PREFIX:reload. Fields of the record begin with a
-// dot; keys of the state must not. The scripts beside this file make all changes but that of distrustIfOutdated. The
-// record has these fields, and three more that report.lua writes after a loss of data:
+// which the leader copies its whole state to the node, is assembled in PREFIX:reload. The Lua scripts beside this file
+// make all changes but that of distrustIfOutdated. Fields of the record begin with a dot, and keys of the state must
+// not. The record has these fields, and three more that report.lua writes after a loss of data:
 //
-//	.promised  the node's vote: the term, the server's run at that time, and the permitd replica that may write
-//	.last      term, number and clock of the last batch applied
-//	.fields    how many fields the hash has; 0: something was lost
-//	.durable   1 if every write was on disk before it was answered
-//	.cluster   the cluster that the node belongs to
-//	.left      run_id of the server, if a permitd replica has left it because its address moved
+//	.promised  the node's vote in an election: the term, Redis's incarnation, and the permitd server that may write
+//	.last      the term, number and clock of the last batch applied
+//	.fields    how many fields the hash should have, or 0 if data was lost
+//	.durable   1 if every write was on disk before Redis answered it
+//	.cluster   the permitd cluster that the node belongs to
+//	.left      Redis's run_id, if a permitd server has stopped using this Redis because its address moved
 //
-// The "run" is the server's incarnation: it changes when the process restarts or has been a Redis replica. A "promise"
-// is the node's vote in an election. A node "remembers" if it has lost no data since its last batch.
+// The incarnation is an ID that changes when Redis restarts or has been a Redis replica. The scripts call it "run".
+// They call a vote a "promise", and say that a node "remembers" if it has lost no data since its last batch.
 //
-// In cluster mode the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
-// process has them, so the run in .promised differs and the node counts as one that lost data.
+// In a Redis Cluster the keys are PREFIX:{TAG}:state and PREFIX:{TAG}:reload. After a failover or a moved slot another
+// Redis has them, so the incarnation in .promised differs and the node counts as one that lost data.
 //
-// The scripts also write at maxmemory, since elections and releases must go on. It is the leader that stops the state
-// from growing. It asks Redis whether it would take a write (room.lua), because used_memory is always at the limit on a
-// server that is also a cache. It asks with each poll, so a node can go a little over its limit.
+// The scripts also write at maxmemory, since elections and releases must continue. It is the leader that stops the
+// state from growing. It asks whether Redis would accept a write (room.lua), because used_memory is always at the limit
+// in a Redis that is also a cache. The leader asks only once in each poll, so a node can go a little over its limit.
 package redisnode
 
 import (
@@ -49,19 +49,19 @@ type Config struct {
 	//	redis+sentinel://[[user]:password@]host[:port]+host+host/master[/database][?sentinel_username=…&sentinel_password=…]
 	//	redis+cluster://[[user]:password@]host[:port]+host+host[/hashtag]
 	//
-	// With TLS, the option skip_verify=true accepts any certificate, whatever CA says.
+	// With TLS, the option skip_verify=true accepts any certificate, whatever Config.CA says.
 	//
 	// Each form takes the option login_file=PATH in place of a password. The file has the password, or the user and
 	// below it the password, in at most 64 KiB. It must be readable in New, and is read again for each connection. If
-	// that fails or Redis refuses the login, the node tries the last one that Redis accepted, and its record warns.
+	// that fails or Redis refuses the login, the node tries the last login that worked, and reports a warning.
 	Addr string
 	// Prefix begins all keys. It has 1 to 64 characters of A-Z a-z 0-9 . _ -, and may have colons between them, as in
 	// "shop:prod". Some of them may be in braces, as in "{permitd}". That is a hash tag, which keeps the keys together
 	// if one address has several shards behind it. It is refused in cluster mode, where Addr has the tag.
 	// Default: "permitd".
 	Prefix string
-	// CA is a file of PEM certificates that may sign the server's, for rediss://. It is read for each connection.
-	// Default: the system's certificates.
+	// CA is a file of PEM certificates that may sign Redis's certificate, for rediss://. It is read for each
+	// connection. Default: the system's certificates.
 	CA string
 	// Cert and Key are the PEM files of a client certificate and its key, for rediss://. They are read for each
 	// connection. Default: no client certificate.
@@ -80,7 +80,7 @@ var format1Keys = regexp.MustCompile(`:(sem|reg|cool|gone):\d+(:|$)`)
 
 // checkPrefix refuses a prefix that is malformed, or could share a key with another one. The keys PREFIX:state and
 // PREFIX:reload differ for any two prefixes. The prefix a:{b} has the keys that the prefix a has in cluster mode, but
-// Connect refuses a server of the other mode.
+// Connect refuses a Redis that runs in the other mode.
 func checkPrefix(prefix string, inClusterMode bool) error {
 	switch {
 	case len(prefix) > 64 || !validPrefix.MatchString(prefix):
@@ -99,20 +99,21 @@ func checkPrefix(prefix string, inClusterMode bool) error {
 	return nil
 }
 
-// Node is a Redis server. It is safe for concurrent use.
+// Node is the Redis at one address. It is safe for concurrent use.
 type Node struct {
 	*address
-	state, reload string // state and reload are Redis keys.
-	ca, cert, key string // ca, cert and key are paths of files.
-	dialer        Dialer
-	localIP       atomic.Value                  // localIP is a netip.Addr.
-	hasAnswered   atomic.Bool                   // hasAnswered is set once a connection has worked.
-	roots         atomic.Pointer[x509.CertPool] // roots has the certificates of ca, from when it was last readable.
-	ids           atomic.Value                  // ids is a []string with the IDs of the Redis Cluster's members.
-	hostHealth    atomic.Value                  // hostHealth is the last result of watchHosts.
-	limits        atomic.Pointer[pieceLimits]   // limits bounds the size of reads and writes (pieces.go).
-	history       *serverHistory                // history has the servers that have been this node (moved.go).
-	// mayMove says that a server at the address has shown a sign of replication, so a failover may move the address.
+	stateKey, reloadKey       string
+	caFile, certFile, keyFile string
+	dialer                    Dialer
+
+	localIP     atomic.Value                  // localIP is a netip.Addr. See LocalIP.
+	hasAnswered atomic.Bool                   // hasAnswered is set once a connection has worked.
+	roots       atomic.Pointer[x509.CertPool] // roots has the certificates of caFile, from when it was last readable.
+	memberIDs   atomic.Value                  // memberIDs is a []string with the IDs of the Redis Cluster's members.
+	hostHealth  atomic.Value                  // hostHealth is the last result of watchHosts.
+	limits      atomic.Pointer[pieceLimits]   // limits bounds the size of reads and writes (pieces.go).
+	history     *redisHistory                 // history has the Redis processes that have had the address (moved.go).
+	// mayMove says that Redis has shown a sign of replication, so a failover may move the address to a Redis replica.
 	mayMove atomic.Bool
 }
 
@@ -135,17 +136,14 @@ func New(c Config) (*Node, error) {
 		prefix += ":{" + address.group + "}"
 	}
 	n := &Node{
-		address: &address,
-		state:   prefix + ":state",
-		reload:  prefix + ":reload",
-		ca:      c.CA,
-		cert:    c.Cert,
-		key:     c.Key,
-		dialer:  c.Dialer,
-		history: new(serverHistory),
-	}
-	if n.dialer == nil {
-		n.dialer = new(net.Dialer)
+		address:   &address,
+		stateKey:  prefix + ":state",
+		reloadKey: prefix + ":reload",
+		caFile:    c.CA,
+		certFile:  c.Cert,
+		keyFile:   c.Key,
+		dialer:    cmp.Or[Dialer](c.Dialer, new(net.Dialer)),
+		history:   new(redisHistory),
 	}
 	if err := n.readRoots(); err != nil {
 		return nil, err
@@ -156,31 +154,30 @@ func New(c Config) (*Node, error) {
 	return n, nil
 }
 
-// Name is host:port or the socket's path, and /database unless that is 0. For Sentinels and a cluster it has their
-// sorted hosts with + between, and /master or /hashtag.
+// Name is host:port or the socket's path, followed by /database unless that is 0. For Sentinels and a Redis Cluster, it
+// is their sorted hosts joined by +, followed by /master or /hashtag.
 func (n *Node) Name() string { return n.name() }
 
-// Location says where on its server the node is: the database and the key. A move uses it to tell the node from a copy
-// beside it.
-func (n *Node) Location() string { return fmt.Sprint(n.db, " ", n.state) }
+// Location returns the database and the key of the state. When the state is moved to other nodes, this distinguishes
+// the node from a copy in the same Redis.
+func (n *Node) Location() string { return fmt.Sprint(n.db, " ", n.stateKey) }
 
 // FailsOver reports whether the node is behind Sentinel or in cluster mode. A partition can leave it with two masters.
 func (n *Node) FailsOver() bool { return n.mode != standalone }
 
-// SkipsVerify reports whether the node's address has skip_verify=true, so that anybody on the network path can pose as
-// the server.
+// SkipsVerify reports whether the address has skip_verify=true, so that anybody on the path can pose as Redis.
 func (n *Node) SkipsVerify() bool { return n.skipVerify }
 
-// Connect connects to the server, and checks that it is fit for permitd and that the user has all rights. If not, the
-// error is a quorum.ErrInvalidNode.
+// Connect connects to Redis. It returns a quorum.ErrInvalidNode if permitd cannot use that Redis, or if the Redis user
+// lacks a permission that permitd needs.
 func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	addr, err := n.lookup(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var c quorum.Conn
-	err = n.login.try(addr, func(as login) (err error) {
-		c, err = n.connect(ctx, addr, as)
+	err = n.login.try(addr, func(credentials login) (err error) {
+		c, err = n.connect(ctx, addr, credentials)
 		return err
 	})
 	if err != nil && n.FailsOver() {
@@ -193,30 +190,27 @@ func (n *Node) Connect(ctx context.Context) (quorum.Conn, error) {
 	return c, err
 }
 
-// connect connects to the server at addr with the given login. It starts the goroutines that notice when another server
-// becomes the node.
-func (n *Node) connect(ctx context.Context, addr string, as login) (quorum.Conn, error) {
+// connect logs in to the Redis at addr. It starts the goroutines that notice a failover to another Redis.
+func (n *Node) connect(ctx context.Context, addr string, credentials login) (quorum.Conn, error) {
 	d := dialer{node: n}
-	wire, err := d.dial(ctx, addr)
+	socket, err := d.dial(ctx, addr)
 	if err != nil {
 		return nil, d.explain(err)
 	}
-	client := clientOn(wire, options(addr, as, n.db))
+	client := clientOn(socket, options(addr, credentials, n.db))
 	watchCtx, stop := context.WithCancel(context.Background())
-	c := &conn{node: n, addr: addr, socket: wire, client: client, redis: client.Conn(), stop: stop, scale: 1}
+	c := &conn{node: n, addr: addr, socket: socket, client: client, redis: client.Conn(), stop: stop, scale: 1}
 	if err := c.prepare(ctx); err != nil {
 		_ = c.Close() // The error of prepare is the one to report.
 		return nil, d.explain(err)
 	}
 	n.hasAnswered.Store(true)
-	if n.mode == standalone {
+	switch n.mode {
+	case standalone:
 		c.watching.Go(func() { c.watchAddress(watchCtx) })
-	}
-	if n.mode == sentinel {
+	case sentinel:
 		c.watching.Go(func() { c.watchSentinels(watchCtx) })
-	}
-	if n.mode == cluster {
-		// The members have not confirmed this server until watchHosts has asked them.
+	case cluster: // The members have not confirmed that this Redis is the master until watchHosts has asked them.
 		c.unansweredHosts.Store("its listed members")
 	}
 	if n.FailsOver() {

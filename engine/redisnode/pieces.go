@@ -135,7 +135,7 @@ func (c *conn) fetchOmitted(
 	key := c.omitted[0]
 	c.omitted = c.omitted[1:]
 	pipe := c.redis.Pipeline()
-	get := pipe.HMGet(ctx, c.node.state, key)
+	get := pipe.HMGet(ctx, c.node.stateKey, key)
 	remembers, err = c.execAndCheckPromise(ctx, pipe, p)
 	if err != nil {
 		return nil, "", false, err
