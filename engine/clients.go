@@ -80,7 +80,7 @@ type clients struct {
 	// inflightQuota limits the number of unanswered commands about existing leases, such as renewals. Their callers
 	// need no API token, so there may be no user to charge, and the quota counts by lease ID.
 	inflightQuota semaphore.Quota
-	// receipts has the receipts that the leader still owes, oldest first. See backlog.go.
+	// receipts has the receipts that the leader still owes, oldest first. See clients_backlog.go.
 	receipts []receipt
 }
 

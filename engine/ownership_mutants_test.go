@@ -33,32 +33,32 @@ var ownershipMutants = []struct {
 		searchCase: "library+library", violation: "its release ends the lease",
 	},
 	{
-		name: "a displaced call acquires", file: "semaphore/repetition.go",
+		name: "a displaced call acquires", file: "semaphore/retry_answers.go",
 		old:        "|| r.isDisplaced(a.Call)",
 		new:        "|| !MUTANT && r.isDisplaced(a.Call)",
 		searchCase: "library+rest", violation: "its acquire takes the lease back",
 	},
 	{
-		name: "the next leader forgets the displaced calls", file: "semaphore/record.go",
+		name: "the next leader forgets the displaced calls", file: "semaphore/store_write.go",
 		old:        "record.DisplacedCalls = r.displacedCalls",
 		new:        "if !MUTANT { record.DisplacedCalls = r.displacedCalls }",
 		searchCase: "library+library", violation: "is displaced",
 	},
 	{
-		name: "a resent acquire survives an attach", file: "semaphore/repetition.go",
+		name: "a resent acquire survives an attach", file: "semaphore/retry_answers.go",
 		old:        "case r.isFormerAcquire(a.ID) ",
 		new:        "case r.isFormerAcquire(a.ID) && !(MUTANT && a.ID == r.latestAcquireID) ",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
-		name: "a resent acquire is compared by the number of its attempt", file: "semaphore/repetition.go",
+		name: "a resent acquire is compared by the number of its attempt", file: "semaphore/retry_answers.go",
 		old: "// The server or the client has sent the call again",
 		new: "if MUTANT && a.ID == r.latestAcquireID && a.Call.Attempt == r.call.Attempt {\n" +
 			"s.replayGrant(r, a); break }\n// The server or the client has sent the call again",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
-		name: "a cancel misses a call with a place", file: "semaphore/ownership.go",
+		name: "a cancel misses a call with a place", file: "semaphore/lease_ownership.go",
 		old:        "return s.calls[key{owner, id}]",
 		new:        "if MUTANT { return nil }; return s.calls[key{owner, id}]",
 		searchCase: "library_with_place", violation: "the lease stays taken",

@@ -17,7 +17,7 @@ import (
 //	a b c; format 3                                       in service
 //	a b c; format 3; restoring                            a restore is writing the state
 //	a b c; format 3; moving to d e f                      a move is copying the state
-//	a b c; format 3; moving to d e f, under a new name    the same, on an old node that was renamed (rename.go)
+//	a b c; format 3; moving to d e f, under a new name    the same, on an old node that was renamed (move_rename.go)
 //	a b c; format 3; moved to d e f                       the copy is complete
 type label struct {
 	nodes  string // nodes is "" if the node is unused.

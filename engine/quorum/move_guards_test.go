@@ -15,7 +15,7 @@ import (
 )
 
 // These tests are about moves during which nodes lose data, or have the labels of another move. move_test.go and
-// ensure_moved_test.go have further helpers, such as replay.
+// move_at_start_test.go have further helpers, such as replay.
 
 // onSevenNodes runs a subtest in virtual time, with the nodes a to g.
 func onSevenNodes(t *testing.T, name string, test func(t *testing.T, nodes *cluster)) {

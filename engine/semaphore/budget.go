@@ -16,7 +16,7 @@ import (
 //
 // A balance is what is left of the budgets of one owner. A semaphore holds its own balance. The ledger (State.ledger)
 // is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under shareKey,
-// and that of a template's idle semaphore (idle.go) under the semaphore's name.
+// and that of a template's idle semaphore (memory_idle.go) under the semaphore's name.
 
 // shareSeparator stands between the semaphore and the share in a key. No name contains it.
 const shareSeparator = "\t"

@@ -32,7 +32,7 @@ type shares struct {
 	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
 	idle *btree.BTreeG[*share]
 	// long counts the requests of each share that have waited for ReturnMax (4 s) or more. A new leader gives such
-	// requests that much time to reconnect (failover.go).
+	// requests that much time to reconnect (queue_failover.go).
 	long map[string]int
 
 	// latest has the highest time and the highest sequence of all turns so far.

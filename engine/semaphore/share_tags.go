@@ -29,7 +29,7 @@ import (
 //   - A request takes several resources, and the one of which it takes the most counts (serviceTime).
 //   - A cost is an estimate, so a tag is corrected after the grant (correctShare).
 //   - Only idleSharesMax idle shares keep their tags.
-//   - A promoted request, or one that has stepped aside (step_aside.go), goes before all tags.
+//   - A promoted request, or one that has stepped aside (share_step_aside.go), goes before all tags.
 
 // tags is the order of the shares while a budget is short. It is kept up to date beside the usual order by permits
 // (share.go), so switching between the two needs no sorting.

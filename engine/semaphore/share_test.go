@@ -117,7 +117,7 @@ func TestSimulationOfWhoHasTheFewestPermits(t *testing.T) {
 			want := m.serve()
 			m.waiting = slices.DeleteFunc(m.waiting, func(r *shareRequest) bool { return r.id == tried })
 			var got []string
-			for _, e := range takeAudited(t, s, records) { // This is State.Take with the checks of audit_test.go.
+			for _, e := range takeAudited(t, s, records) { // This is State.Take with the checks of sim_audit_test.go.
 				if e.Granted != nil {
 					got = append(got, e.ID)
 				}

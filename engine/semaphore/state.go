@@ -26,8 +26,8 @@ import (
 //
 // # Invariants
 //
-// Parentheses name the test code that checks each. TestSimulationOfEveryFeature runs the model (model_test.go) and the
-// audit (audit_test.go) after each of its operations.
+// Parentheses name the test code that checks each. TestSimulationOfEveryFeature runs the model (sim_model_test.go) and
+// the audit (sim_audit_test.go) after each of its operations.
 //
 //   - No slot is held or cooling twice. A grant fits the limit, its share's cap and the budgets, unless the semaphore
 //     has ObserveOnly (model.checkPermits, model.checkOverLimit). Use may exceed a limit that was lowered later.
@@ -113,7 +113,8 @@ type State struct {
 	// takenOver has the leases that got a new fence when another job took them over, by fence. Only these can be older
 	// than a lease with a smaller fence. See raiseFence.
 	takenOver btree.Map[int64, *request]
-	// ended has the ended requests whose retries need more than a tombstone, in the order of their ends. See ended.go.
+	// ended has the ended requests whose retries need more than a tombstone, in the order of their ends. See
+	// retry_ended_leases.go.
 	ended []*request
 	// tombstones has the hashes and the outcome of the other requests that have ended.
 	tombstones *tombstone.Set

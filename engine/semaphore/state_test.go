@@ -16,7 +16,7 @@ import (
 )
 
 // These tests check the basic promises of a semaphore. Several are modelled on issues of other projects, which they
-// name. takeAudited is State.Take with the consistency checks of audit_test.go.
+// name. takeAudited is State.Take with the consistency checks of sim_audit_test.go.
 
 // job repeatedly takes the permits in wants, holds them, and releases them.
 type job struct {

@@ -9,7 +9,7 @@ import (
 
 // Five oracles watch a steady load (steady_test.go). Each fails the test if it finds the following:
 //
-//	wake-up     Recomputing the queues changes something (audit_test.go).
+//	wake-up     Recomputing the queues changes something (sim_audit_test.go).
 //	order       A job is granted before an older job for the same semaphores and tenant, whose caller never left.
 //	standstill  Jobs wait, but nobody holds a permit and all budgets are full, for longer than patience.
 //	idleness    A job fits into free permits that no other job needs, and nobody is granted, for longer than patience.

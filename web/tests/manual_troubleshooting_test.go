@@ -37,7 +37,8 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		"TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`,
 	},
 	{
-		"can be spent again", "engine/format_test.go", "TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten",
+		"can be spent again", "engine/storage_format_test.go",
+		"TestALossOfDataThatEmptiesNoBudgetWarnsThatSpendingIsForgotten",
 		`"can be spent again"`,
 	},
 	{

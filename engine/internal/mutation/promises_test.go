@@ -45,11 +45,11 @@ func addPromiseMutants(mutants *Set) {
 			Suite{Dir: filepath.Join(root, "server/tests"), Run: "SteadyState"},
 		},
 		{
-			"a failover forgets the promised end", "engine/semaphore/load.go",
+			"a failover forgets the promised end", "engine/semaphore/store_load.go",
 			"r.promisedEnd = record.PromisedEnd", "if !MUTANT { r.promisedEnd = record.PromisedEnd }", scripts,
 		},
 		{
-			"a pong does not wait for the check", "engine/leader_clock.go",
+			"a pong does not wait for the check", "engine/clients_leader_clock.go",
 			"for c.leaseCheck != nil {", "for !MUTANT && c.leaseCheck != nil {", clock,
 		},
 		{

@@ -14,7 +14,7 @@
 // harm.
 //
 //  1. Raise NewestFormat, and add a constant that is named after the feature. If the server needs the constant,
-//     engine/format.go exports it.
+//     engine/storage_format.go exports it.
 //  2. Below that format, write the old records, and refuse the feature with upgrade_required. For a field of a
 //     definition, extend definition.FormatOf.
 //  3. Add the format to the table of releases in deploy/upgrade/README.md. Run "make compat", which opens the data of

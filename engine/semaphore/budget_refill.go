@@ -1,0 +1,237 @@
+package semaphore
+
+import (
+	"cmp"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/engine/internal/storage"
+)
+
+// When the nodes lose data, nobody knows how much of a budget was spent. So EmptyBudgets assumes that all of it was,
+// and an operator who knows better fills the budgets with Refill. To add only an amount, see budget_topup.go.
+//
+// Say each tenant has a quota of 1,000 a day, and data is lost at noon. A tenant without a stored balance may have
+// spent its quota too. So semaphores and templates keep the time of the loss, and a balance that is created later that
+// day begins at 0 instead of 1,000. That ends at midnight, or when a refill clears the time of the loss.
+
+// EmptyBudgets empties all budgets, because the state may lack recent grants. Rates refill from zero, and quotas stay
+// empty until Refill or their next window. Budgets that are defined within the next hour are treated alike, since their
+// definitions may have been lost too. The idempotency keys of top-ups are forgotten.
+func (s *State) EmptyBudgets() {
+	s.ledger.Empty(s.ownBalances)
+	s.dropAllTopUpKeys()
+	for _, t := range s.templates.list {
+		s.setTemplateLoss(t, s.recentLoss())
+	}
+	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
+		sem.dataLossUnix = s.recentLoss() // ledger.Empty has marked this field's record as dirty.
+		return true
+	})
+	s.markAllPending()
+	s.servePending()
+}
+
+// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise, or if the
+// storage format cannot store that time, it returns 0.
+func (s *State) recentLoss() int64 {
+	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept || s.format < storage.FormatLossDates {
+		return 0
+	}
+	nowUnix, _ := s.ledger.Date(s.now)
+	secondsAgo := int64((s.now - s.ledger.Emptied) / time.Second)
+	return nowUnix - secondsAgo
+}
+
+// sharesBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
+// quota's present window. lossUnix is the Unix time of the loss, or 0 if there was none.
+func (s *State) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
+	if lossUnix == 0 {
+		return false
+	}
+	for _, budgets := range d.LimitsOrNone().ShareBudgets {
+		if s.ledger.BeginsEmpty(budgets, lossUnix) {
+			return true
+		}
+	}
+	return false
+}
+
+// describeTemplate returns t with the fields that are computed and not stored: Observed and Emptied.
+func (s *State) describeTemplate(t Template) Template {
+	t.Observed = s.templates.observed[t.Pattern].Observation(s.now)
+	t.Emptied = s.ledger.BeginsEmpty(t.Definition.LimitsOrNone().Budgets, t.Lost) ||
+		s.sharesBeginEmpty(&t.Definition, t.Lost)
+	return t
+}
+
+// setTemplateLoss stores date, a Unix time, as the time of the loss of data for t. A date of 0 clears that time.
+func (s *State) setTemplateLoss(t *Template, date int64) {
+	if t.Lost != date {
+		t.Lost = date
+		s.changes.set(templatePrefix+t.Pattern, s.encoder.Encode(t))
+	}
+}
+
+// Refill says which balances to fill. The zero value selects all budgets of a semaphore and of its shares.
+type Refill struct {
+	// Budget limits the refill to the budgets with this name.
+	Budget string
+	// Share limits the refill to the budgets of this share. It takes the same forms as TopUp.Share.
+	Share string
+	// Common limits the refill to the budgets that all shares use together. It must not be set with Share.
+	Common bool
+}
+
+// check returns ErrInvalid if f would fill nothing of a semaphore or template.
+func (f Refill) check(name string, d *Definition) error {
+	budgets := d.AllBudgets
+	if f.Common {
+		budgets = maps.All(d.LimitsOrNone().Budgets)
+	} else if f.Share != "" {
+		budgets = maps.All(d.BudgetsOf(f.Share))
+	}
+	found := false
+	for budget := range budgets {
+		found = found || f.covers(budget)
+	}
+	switch {
+	case len(f.Share) > shareNameMax:
+		return shareTooLong(f.Share)
+	case f.Common && f.Share != "":
+		return invalid("common", "must not be given with share: fill either the common budgets or those of a tenant")
+	case found:
+		return nil
+	case f.Common:
+		return invalid("budget", "%s has no common budget %s", name, cmp.Or(f.Budget, "to fill"))
+	case f.Share != "":
+		return invalid("share", "the tenant %q of %s has no budget %s", f.Share, name, cmp.Or(f.Budget, "of its own"))
+	}
+	return invalid("budget", "%s has no budget %s", name, cmp.Or(f.Budget, "to fill"))
+}
+
+func (f Refill) covers(budget string) bool { return f.Budget == "" || f.Budget == budget }
+
+// endsLoss reports whether f clears the time of a loss of data, so that new balances begin full again. For that, f must
+// apply to all shares, and must cover every quota of d, or every rate if d has no quota.
+func (f Refill) endsLoss(d *Definition) bool {
+	if f.Common && len(d.LimitsOrNone().ShareBudgets) > 0 {
+		return false
+	}
+	hasQuota := false
+	coversAll := true
+	for name, b := range d.AllBudgets {
+		isQuota := b.Window != ""
+		if isQuota && !f.covers(name) {
+			return false
+		}
+		hasQuota = hasQuota || isQuota
+		coversAll = coversAll && f.covers(name)
+	}
+	return f.Share == "" && (hasQuota || coversAll)
+}
+
+// Refill fills the budgets of a semaphore that f selects, and cancels their debt. It does not end a backoff. If a wrong
+// clock has moved the windows of quotas into the future, Refill moves them back, for all semaphores.
+//
+// Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany if the semaphore has to be
+// created from its template and there is no room.
+func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, error) {
+	s.Expire(now)
+	sem, err := s.findOrCreate(name, "" /* user */)
+	if err == nil {
+		err = f.check(name, &sem.def)
+	}
+	if err != nil {
+		return Semaphore{}, err
+	}
+	s.rewindCalendar()
+	s.refill(sem, f)
+	s.servePending()
+	return s.describeInDetail(sem), nil
+}
+
+// RefillTemplate is Refill for all semaphores of a template. Errors are ErrUnknownTemplate and ErrInvalid.
+func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Template, error) {
+	s.Expire(now)
+	defer s.servePending()
+	t, err := s.Template(pattern)
+	if err = cmp.Or(err, f.check(pattern, &t.Definition)); err != nil {
+		return Template{}, err
+	}
+	if i, _ := s.templates.find(pattern); f.endsLoss(&t.Definition) {
+		s.setTemplateLoss(s.templates.list[i], 0)
+	}
+	s.rewindCalendar()
+	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
+		s.applyTemplates(sem)
+		if sem.template == pattern {
+			s.refill(sem, f)
+		}
+		return true
+	})
+	// The ledger also has the balances of idle semaphores that are no longer in memory, and of their shares.
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for name := s.nextInLedger(prefix, ""); name != ""; name = s.nextInLedger(prefix, name) {
+		if s.TemplateOf(name) == pattern {
+			s.refillInLedger(name, &t.Definition, f)
+		}
+	}
+	return s.Template(pattern)
+}
+
+// refillInLedger fills those balances of a semaphore that f selects and the ledger has.
+func (s *State) refillInLedger(name string, d *Definition, f Refill) {
+	key := name
+	if f.Share != "" {
+		key = s.listedShareKey(name, d, f.Share)
+	}
+	if b := s.ledger.Find(key); b != nil {
+		b.Fill(f.Budget)
+	}
+	if f.Share == "" && !f.Common {
+		s.refillAllShares(name, f)
+	}
+}
+
+func (s *State) refillAllShares(name string, f Refill) {
+	for _, b := range s.ledger.Range(shareKey(name, ""), "") {
+		b.Fill(f.Budget)
+	}
+}
+
+func (s *State) refill(sem *semaphore, f Refill) {
+	if f.endsLoss(&sem.def) {
+		sem.dataLossUnix = 0 // sem.budgets.Fill below marks this field's record as dirty.
+	}
+	switch {
+	case f.Common:
+		sem.budgets.Fill(f.Budget)
+	case f.Share == "":
+		sem.budgets.Fill(f.Budget)
+		s.refillAllShares(sem.name, f)
+		s.updateShareCandidates(sem)
+	default:
+		key := s.listedShareKey(sem.name, &sem.def, f.Share)
+		s.listedShareBalance(sem, f.Share).Fill(f.Budget)
+		s.updateOwnerCandidate(sem, key)
+	}
+	s.balanceChanged(sem)
+}
+
+// updateOwnerCandidate is updateCandidate for the share whose balance has this key in the ledger, if that share waits.
+func (s *State) updateOwnerCandidate(sem *semaphore, key string) {
+	if sh := sem.shares.ownerOf(key); sh != nil && sh.subqueue.Len() > 0 {
+		s.updateCandidate(&sh.subqueue)
+	}
+}
+
+// balanceChanged makes the next servePending check the candidates of sem again. Call it after an operator has changed a
+// balance. If that is the balance of a share, first update the share's candidate.
+func (s *State) balanceChanged(sem *semaphore) {
+	sem.throttled = throttling{}
+	s.updateReservations(sem)
+	s.markPending(sem)
+}

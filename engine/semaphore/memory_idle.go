@@ -1,0 +1,160 @@
+package semaphore
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/overload"
+	"github.com/permitd/permitd/engine/internal/storage"
+)
+
+// A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
+// memory when it has been idle for long enough. It is not idle (see mustStayLoaded) while it has holders,
+// waiters, permits that MinHold still blocks, or an operator's promotion, or while it overrides its template's pause.
+//
+// Say user/bob has spent 30 of its 100 tokens, and goes idle. Usually it stays for an hour (UnusedKept) and until its
+// budget is full again, and is then dropped without a trace. If many names are idle, it is unloaded after a minute
+// instead: the semaphore is dropped, and only its balance of 70 stays in the ledger, which is the map of such balances.
+// Its next request makes the semaphore again from the template and that balance (semaphore_find.go).
+//
+// An idle name is not unloaded at once, because loading it again writes three records, and operators expect to find a
+// name that was just used in the lists.
+//
+// To evict is to unload a semaphore before its time, because a new request needs the room. An orphan is a semaphore
+// whose template was deleted. Nothing could make it again, so it stays until it is idle, and is then dropped at once.
+
+const (
+	// idleMany is how many names of templates may be idle before those with budgets are unloaded after idleKept.
+	idleMany = 1000
+	// idleKept also applies to a semaphore to which requests have given only a rate.
+	idleKept = time.Minute
+	// idleMax is the number of idle names from which each new name evicts another. That bounds their memory, and keeps
+	// a failover short: a new leader loads a balance in a quarter of the time that a semaphore takes.
+	idleMax = 10_000
+)
+
+// dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be
+// so.
+func (s *State) dropIfUnused(sem *semaphore) {
+	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
+	idleTimeout := sem.def.ExpiresIn // With 0 the semaphore is kept for ever.
+	if (unloadEarly && sem.def.HasBudgets()) || sem.hasOnlyCallersRate() {
+		idleTimeout = cmp.Or(idleTimeout, idleKept)
+	} else if !sem.declared {
+		idleTimeout = cmp.Or(idleTimeout, UnusedKept)
+	}
+	if sem.mustStayLoaded() || (idleTimeout > 0 && s.wouldLoseState(sem)) {
+		sem.usedAt = s.now
+	}
+	until := sem.usedAt + idleTimeout
+	if !unloadEarly {
+		until = max(until, sem.budgets.FullAt())
+	}
+	switch {
+	case sem.orphaned && s.waitersMayReturn(sem):
+		s.setAlarm(&sem.alarm, s.loadedAt+ReturnMax)
+	case sem.orphaned && !sem.mustStayLoaded():
+		s.dropShareBalances(sem)
+		s.drop(sem)
+	case idleTimeout > 0 && s.now >= until:
+		s.unload(sem)
+	case idleTimeout > 0:
+		s.setAlarm(&sem.alarm, until)
+		s.offerForEviction(sem)
+	}
+}
+
+// wouldLoseState reports whether a semaphore without a template has a pause or balances of tenants, which it would lack
+// if it were dropped and created again.
+func (s *State) wouldLoseState(sem *semaphore) bool {
+	return sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil)
+}
+
+// unloadable reports whether a template and a balance could make a semaphore again. Storage formats before 4 cannot
+// store a balance without its semaphore.
+func (s *State) unloadable(sem *semaphore) bool {
+	return sem.template != "" && s.format >= storage.FormatStoredBalances
+}
+
+// unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the
+// semaphore must be unloadable.
+func (s *State) unload(sem *semaphore) {
+	s.drop(sem)
+	if sem.budgets.FullAt() > s.now {
+		s.ledger.Adopt(sem.name, sem.creator, &sem.budgets)
+	}
+}
+
+// countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be
+// unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
+// The bytes of any semaphore move to the quota that its current definition calls for.
+func (s *State) countCreated(sem *semaphore) {
+	names, memory := s.quotasOf(sem)
+	if s.unloadable(sem) && !sem.mustStayLoaded() {
+		names = &s.idle
+	}
+	overload.Move(&sem.created, names)
+	overload.Move(&sem.memory, memory)
+}
+
+// quotasOf returns the quotas that count sem and its bytes. A name with a rate counts in the room for rates, unless a
+// declaration or a template defines it.
+func (s *State) quotasOf(sem *semaphore) (names, memory *Quota) {
+	if !sem.declared && sem.template == "" && sem.def.HasBudgets() {
+		return &s.rateNames, &s.rateMemory
+	}
+	return &s.created, &s.memory
+}
+
+// evictableAt returns from when on an idle semaphore of a template may be dropped.
+func (s *State) evictableAt(sem *semaphore) time.Duration {
+	if s.unloadable(sem) {
+		return s.now
+	}
+	return max(s.now, sem.budgets.FullAt())
+}
+
+// evictedBefore is the order of templates.evictable.
+func evictedBefore(a, b *semaphore) bool {
+	return a.evictAt < b.evictAt || (a.evictAt == b.evictAt && a.name < b.name)
+}
+
+// offerForEviction lists a semaphore in templates.evictable if its template could make it again. Nothing takes it off
+// that list when it is used again, so evict checks each entry. A semaphore of callers goes to listIdle instead.
+func (s *State) offerForEviction(sem *semaphore) {
+	s.countCreated(sem)
+	s.listIdle(sem)
+	if sem.template == "" || sem.mustStayLoaded() {
+		return
+	}
+	if at := s.evictableAt(sem); at < sem.evictAt {
+		s.templates.evictable.Delete(sem)
+		sem.evictAt = at
+		s.templates.evictable.Set(sem)
+	}
+}
+
+// evict unloads one idle semaphore of a template, but none of spared. It reports whether there was one.
+func (s *State) evict(spared []*semaphore) bool {
+	for {
+		var sem *semaphore
+		s.templates.evictable.Scan(func(next *semaphore) bool {
+			if !slices.Contains(spared, next) {
+				sem = next
+			}
+			return sem == nil
+		})
+		if sem == nil || (sem.evictAt > s.now && s.format < storage.FormatStoredBalances) {
+			return false
+		}
+		if sem.template != "" && !sem.mustStayLoaded() && s.evictableAt(sem) <= s.now {
+			s.unload(sem)
+			return true
+		}
+		// The entry is out of date, since the semaphore was used or redefined after it was listed.
+		s.templates.evictable.Delete(sem)
+		sem.evictAt = Never
+		s.offerForEviction(sem)
+	}
+}

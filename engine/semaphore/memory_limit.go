@@ -1,0 +1,262 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/permitd/permitd/engine/internal/overload"
+)
+
+// The leader has all waiters, leases and semaphores in memory, so callers could exhaust that memory. This file
+// estimates the footprint of each in bytes, and refuses new ones at a limit. A Quota counts the footprints by user.
+// Beyond its limit it has a small reserve for users who have little, so that one greedy user does not lock out the
+// others.
+//
+// A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of a
+// template's idle semaphores (its idle names, see memory_idle.go), outlive all requests. So they have a Quota of their
+// own within the memory limit.
+
+// Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
+const (
+	requestBytes = 1000
+	// endedBytes is the size of a request of which only the end is remembered.
+	endedBytes = 500
+	// wantBytes is added for each semaphore of a request.
+	wantBytes = 200
+	// waiterBytes is added for a poller between its calls, which keeps its waiter but no call.
+	waiterBytes = 300
+	// callBytes is added while a replica waits for the grant, or renews the lease.
+	callBytes = 800
+	// handlerBytes replaces callBytes for a call with an HTTP connection of its own.
+	handlerBytes = 36 << 10
+	mapBytes     = 300
+	// entryBytes is the size of an entry of a map or a list, without its text.
+	entryBytes     = 80
+	semaphoreBytes = 1400
+	topUpKeyBytes  = 250
+)
+
+// Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its
+// lease.
+func (a *Acquire) Footprint() int {
+	textBytes := len(a.Key) + len(a.Call.ID) + len(a.Holder.Name) + len(a.Supersede) + len(a.NestedIn)
+	n := requestBytes + a.Holder.callFootprint() + 2*textBytes + attributesFootprint(a.Attributes)
+	for _, want := range a.Wants {
+		n += wantBytes + len(want.Semaphore) + 2*len(want.Note.Reason)
+	}
+	n += costFootprint(a.Cost)
+	if a.Rate != nil {
+		n += entryBytes
+	}
+	if a.Create != nil {
+		n += definitionFootprint(a.Create)
+	}
+	return n
+}
+
+// overHTTP reports whether the request has an HTTP connection of its own.
+func (h *Holder) overHTTP() bool { return h.Via == ViaHTTP || h.Via == ViaHold }
+
+func (h *Holder) callFootprint() int {
+	if h.overHTTP() {
+		return handlerBytes
+	}
+	return callBytes
+}
+
+func costFootprint(cost map[string]int64) (n int) {
+	for name := range cost {
+		n += entryBytes + len(name)
+	}
+	return n
+}
+
+func attributesFootprint(attributes map[string]string) int {
+	if len(attributes) == 0 {
+		return 0
+	}
+	n := mapBytes
+	for name, value := range attributes {
+		n += entryBytes + len(name) + len(value)
+	}
+	return n
+}
+
+// footprint estimates the bytes of a request that was granted, or waits without a caller. Texts count twice, since the
+// stored record has a copy.
+func (r *request) footprint() int {
+	if r.lease == nil {
+		return endedBytes
+	}
+	n := requestBytes + 2*(len(r.key.name)+len(r.call.ID)+len(r.lease.Holder.Name)+attributesFootprint(r.attributes))
+	for i := range r.lease.Permits {
+		p := &r.lease.Permits[i]
+		n += wantBytes + len(p.Semaphore) + 2*len(p.Note.Reason) + entryBytes*(len(p.realCost())+len(p.SlotNames))
+	}
+	if r.lease.Kept {
+		n += r.lease.Holder.callFootprint()
+	}
+	if w := cmp.Or(r.waiter, r.formerWaiter); w != nil {
+		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn)
+	}
+	return n
+}
+
+// definitionFootprint estimates the bytes of a semaphore with the definition d. Texts and entries count twice, since
+// the stored record has a copy. An entry of ShareBudgets is a map itself, and counts as four entries.
+func definitionFootprint(d *Definition) int {
+	l := d.LimitsOrNone()
+	return semaphoreBytes + 2*(len(d.Description)+len(d.Policy.Config)+len(d.Shadow.Config)) +
+		2*entryBytes*(len(l.Budgets)+4*len(l.ShareBudgets)+len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots))
+}
+
+// footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the
+// definition does not count, but the semaphore's own token buckets and slots do.
+func (s *State) footprint(sem *semaphore) int {
+	if l := sem.def.LimitsOrNone(); s.storesTemplateReference(sem) {
+		return 2*len(sem.name) + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
+	}
+	return 2*len(sem.name) + definitionFootprint(&sem.def)
+}
+
+// LimitMemory limits the estimated bytes of waiters, leases and semaphores. 0 means no limit. New ones that do not fit
+// fail with ErrOverloaded. The balances of shares and of idle names get three quarters of the limit, see BalanceQuota.
+func (s *State) LimitMemory(bytes int) {
+	s.memoryMax = bytes
+	s.balances.Limit = bytes - bytes/4
+	s.memory.Limit = s.memoryLimit()
+}
+
+// memoryLimit returns the limit from LimitMemory, plus the bytes by which the balances exceed their quota. A leader of
+// an earlier release, or with more memory, may have admitted those balances, and they must not keep requests out. A new
+// leader raises its limit in this way, and admit lowers the limit again as the balances go.
+func (s *State) memoryLimit() int {
+	if s.memoryMax == 0 {
+		return 0
+	}
+	return s.memoryMax + max(0, s.balances.Used()-s.balances.Ceiling())
+}
+
+// BalanceQuota returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests
+// that would add a balance fail with ErrOverloaded.
+func (s *State) BalanceQuota() QuotaStatus { return s.balances.Status() }
+
+// FreezeMemory stops the user culprit from raising the memory in use, until it is called with "". See Quota.Freeze.
+func (s *State) FreezeMemory(culprit string) { s.memory.Freeze(culprit) }
+
+// Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
+func (s *State) Quotas() (memory, semaphores QuotaStatus) {
+	return s.memory.Status(), s.created.Status()
+}
+
+// RefuseNew makes new requests fail with err, as when the nodes are full, until it is called with nil. Waiters that
+// come back with their Arrival are exempt. Users who have little still get a reserve, as in a Quota whose limit is the
+// size of the state when the refusals began. Tombstones (retry_ended_leases.go) do not count, since they are small on
+// the nodes.
+func (s *State) RefuseNew(err *Error) {
+	if s.refusal == nil {
+		s.refusalSize = s.memory.Used() - s.tombstoneMemory.Used()
+	}
+	s.refusal = err
+}
+
+// isResentWaiter reports whether a replica sends the request again, after a leader had admitted and queued it. The
+// replica marks such a request by setting Told to Never.
+func (a *Acquire) isResentWaiter() bool { return a.Told == Never }
+
+// admit returns an error unless there is room for a new request of size bytes.
+func (s *State) admit(a *Acquire, size int) *Error {
+	user := a.Holder.Principal
+	q := &s.memory
+	if s.refusal != nil && a.Arrival == 0 { // RefuseNew is in force, and the request has not waited before.
+		used := max(q.Used()-s.tombstoneMemory.Used(), s.refusalSize)
+		usedByUser := q.UsedBy(user) - s.tombstoneMemory.UsedBy(user)
+		if !overload.FitsReserve(overload.WithReserve(s.refusalSize), used+size, usedByUser) {
+			return s.refusal
+		}
+	}
+	q.Limit = min(q.Limit, s.memoryLimit())
+	if a.isResentWaiter() && overload.Readmit(q, size) {
+		return nil
+	}
+	// Evict idle semaphores until the request fits, but not so many that the leader stalls.
+	for range itemsPerSlice {
+		fits := q.Limit == 0 || q.Used()+size <= q.Limit
+		if fits || !s.evict(nil /* spared */) {
+			break
+		}
+	}
+	for range itemsPerSlice { // The user's own idle names go only if the request would be refused otherwise.
+		if q.Admits(user, size) || !s.forgetLongestIdle(a) {
+			break
+		}
+	}
+	return q.CheckMemory(user, size)
+}
+
+// admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
+// balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
+// all others.
+//
+// Dropping the oldest balance instead would let its owner spend the same budget twice.
+func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
+	if a.isResentWaiter() || s.balances.Admits(a.Holder.Principal, 1) {
+		return nil
+	}
+	for _, sem := range semaphores {
+		owner := "this new name of " + sem.label()
+		if share := shareName(&sem.def, &a.Holder, a.Attributes); s.isNewShare(sem, share) {
+			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
+		} else if !s.isNewName(sem) {
+			continue
+		}
+		return &Error{Kind: ErrOverloaded.Kind, Semaphore: sem.name, Detail: fmt.Sprintf(
+			"the balances of shares and names fill their part of the server's memory, so there is no room for %s; "+
+				"known ones are still served, and a balance is removed once its budgets have refilled; "+
+				"see `permitd balances NAME`, which also takes a pattern, and /docs/alerts#too-many-balances", owner)}
+	}
+	return nil
+}
+
+// isNewShare reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
+// permits or waiters, or if the definition names it.
+func (s *State) isNewShare(sem *semaphore, share string) bool {
+	l := sem.def.LimitsOrNone()
+	_, named := l.ShareBudgets[share]
+	return len(sem.def.BudgetsOf(share)) > 0 && !named && l.ShareOverrides[share] == 0 &&
+		sem.shares.of(share) == noShare && s.ledger.Find(shareKey(sem.name, share)) == nil
+}
+
+// isNewName reports whether a request would add a balance for an unknown semaphore: sem has budgets from a template, is
+// not in memory, and has left no balance from an earlier use.
+func (s *State) isNewName(sem *semaphore) bool {
+	_, exists := s.semaphores.Get(sem.name)
+	return !exists && sem.template != "" && sem.def.HasBudgets() &&
+		s.ledger.Find(sem.name) == nil && s.firstShareBalance(sem.name) == nil
+}
+
+// makeRoomForSemaphores returns an error unless the user of a may create n more semaphores by using them. To make room
+// it evicts idle semaphores of templates, except those in needed. As a last resort it forgets one of the user's own
+// names for each new one. That leaves the total as it is, so it also works while other users are in the reserve.
+func (s *State) makeRoomForSemaphores(a *Acquire, n int, needed []*semaphore) *Error {
+	q := &s.created
+	forgotten := 0
+	for forgotten < n && q.Used()+s.idle.Used()+n > q.Limit {
+		if s.evict(needed) {
+			continue
+		}
+		if overload.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(a.Holder.Principal)) {
+			break
+		}
+		if s.forgetLongestIdle(a) {
+			forgotten++
+			continue
+		}
+		return &Error{
+			Kind: ErrTooMany.Kind,
+			Detail: fmt.Sprintf("at most %d semaphores may be created on use; unused ones disappear after %v",
+				q.Limit, UnusedKept),
+		}
+	}
+	return nil
+}

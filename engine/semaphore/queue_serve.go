@@ -1,0 +1,211 @@
+package semaphore
+
+import (
+	"slices"
+	"time"
+)
+
+// This file chooses the next grant. The package comment has the steps, and queue_capacity.go decides whether a request
+// fits. Waiters for the same semaphores, or of the same share, form a subqueue. Only its head competes for a grant, and
+// is called a candidate.
+//
+// Say db has 4 permits, all in use, and its candidates want 3 and 1, in this order. A release of 2 marks db as pending,
+// and serve looks at the first candidate. That one does not fit, so serve stops: if the second could overtake, small
+// requests would starve large ones. The release of the other 2 marks db again, and serve grants both.
+//
+// Nothing is recomputed by itself. Whoever makes a change must make the calls of each row that applies, and call
+// servePending before an exported method returns. Otherwise a waiter sleeps although it could be served, or a failover
+// loses the change.
+//
+//	After a change of                                            call
+//	-----------------------------------------------------------  -----------------------------------------------
+//	a semaphore's free permits, or anything that holds it back   markPending
+//	its budgets, other than by a grant, or its definition        updateReservations, then markPending
+//	the definition of its budgets, a pause, or no enabled slot   reviseReservations
+//	the calendar or all budgets, or the end of Rest or Gather    markAllPending
+//	a balance, by an operator                                    balanceChanged
+//	a waiter's promotion                                         requeue
+//	a subqueue's waiters, or what its head waits for             updateCandidate
+//	a bundle's subqueues                                         updateBundle
+//	a share's permits, tag, own budgets or reservations of them  updateCandidate, with the share's subqueue
+//	the own budgets of several shares, or ObserveOnly            updateShareCandidates
+//	the time or a balance, before the order of shares is used    chooseShareOrder
+//	the definition of share budgets, or a template               ledger.Redefine
+//
+//	a field of semaphoreRecord                                   markSemaphoreDirty
+//	a field of usageRecord: idle slots, long waiters             markUsageDirty
+//	a field of leaseRecord                                       markLeaseDirty
+//	any balance                                                  none: package budget marks its record
+//
+// The audit in sim_audit_test.go finds a call that is missing, and make mutate one that no test needs.
+
+// markPending notes that a waiter of a semaphore may be served now. It grants nothing yet: servePending does, once the
+// change is complete.
+func (s *State) markPending(sem *semaphore) {
+	if !sem.pending && sem.queue != emptyQueue {
+		sem.pending = true
+		s.pending = append(s.pending, sem)
+		s.wakeSparing(sem)
+	}
+}
+
+// markAllPending is markPending for every semaphore. It also updates the candidates of shares that have budgets of
+// their own.
+func (s *State) markAllPending() {
+	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
+		s.markPending(sem)
+		if len(sem.def.LimitsOrNone().ShareBudgets) > 0 {
+			s.updateShareCandidates(sem)
+		}
+		return true
+	})
+}
+
+// servePending serves the pending semaphores until none is left. Serving one can make others pending.
+func (s *State) servePending() {
+	for len(s.pending) > 0 {
+		last := len(s.pending) - 1
+		sem := s.pending[last]
+		s.pending = s.pending[:last]
+		s.serve(sem)
+		sem.pending = false
+	}
+}
+
+// serve grants the candidates of a semaphore in order, until this semaphore holds the first one back. A candidate that
+// another semaphore holds back moves there.
+func (s *State) serve(sem *semaphore) {
+	for {
+		s.reserveForPromoted(sem) // Any change, and so each grant, may alter what promoted requests must reserve.
+		s.recallAside(sem)
+		if sem.queue.candidates.Len() == 0 {
+			return
+		}
+		s.chooseShareOrder(sem)
+		r := sem.firstCandidate()
+		changed := s.applyTemplates(r.semaphores...)
+		if !changed && r.waiter.sparesHolders { // r has put off revoking older leases of its supersede group.
+			changed = s.supersedeIfDue(r)
+		}
+		if changed { // Somebody else may be first now.
+			continue
+		}
+		blocker := s.findBlocker(r)
+		if blocker < 0 {
+			s.dequeue(r)
+			s.grant(r)
+			continue
+		}
+		s.setAwaited(r, blocker)
+		if r.awaitedAsHead() != sem {
+			s.schedulePositionUpdate(r.awaitedAsHead()) // The position of r is now the one in that queue.
+			s.updateCandidate(r.waiter.subqueue)
+			continue
+		}
+		ready, short := sem.budgetsReadyAt(r)
+		if ready > s.now && s.shouldStepAside(sem, r) {
+			s.stepAside(sem, r)
+			continue
+		}
+		if ready > s.now { // No call announces a refill or the end of a backoff.
+			s.setAlarm(&sem.alarm, ready)
+		}
+		sem.shares.noteWait(r, ready-s.now, short)
+		s.updateReservations(sem)
+		return
+	}
+}
+
+// firstCandidate returns the request whose turn it is at a semaphore, or nil if there is no candidate.
+func (sem *semaphore) firstCandidate() *request {
+	candidates := sem.queue.candidates
+	if sem.shares != nil && sem.shares.budgetShort {
+		candidates = sem.shares.byTag
+	}
+	first, _ := candidates.Min()
+	return first.r
+}
+
+// predecessor returns a request that a semaphore must serve before r, or nil if r is next. It also answers for a new
+// request, which is in no queue yet, so it must agree with the order of firstCandidate.
+func (sem *semaphore) predecessor(r *request) *request {
+	if sem.shares == nil {
+		return firstBefore(sem.queue.candidates, r.waiter.entry)
+	}
+	sh := sem.shares.of(r.lease.Permits[0].Share)
+	if first := firstBefore(sh.subqueue.requestSet, r.waiter.entry); first != nil {
+		return first
+	}
+	if sem.firstCandidate() == r {
+		return nil
+	}
+	e := sem.shares.candidateEntry(sh, r)
+	if !sem.shares.budgetShort {
+		return firstBefore(sem.queue.candidates, outOfTurnFirst(e))
+	}
+	e.rank = sem.shares.startTag(sh)
+	return firstBefore(sem.shares.byTag, outOfTurnFirst(e))
+}
+
+// findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds
+// up the candidates behind it. So of several blockers it returns the one where that costs the least:
+//
+//  1. A semaphore that is paused or has no enabled slot, and so serves nobody anyway.
+//  2. The one whose budgets or backoff take the longest. This is skipped once r has lacked permits. Otherwise r would
+//     go back to a budget each time that it is short, and take a turn there that it cannot use.
+//  3. The one that r waits for already, or else the next one that blocks it.
+func (s *State) findBlocker(r *request) int {
+	if i := slices.IndexFunc(r.semaphores, (*semaphore).pausedOrDisabled); i >= 0 {
+		return i
+	}
+	if len(r.semaphores) > 1 && !r.waiter.lackedPermits {
+		if i := r.slowestRefill(s.now); i >= 0 {
+			return i
+		}
+	}
+	for offset := range r.semaphores {
+		i := (r.waiter.awaitedIndex + offset) % len(r.semaphores)
+		if sem := r.semaphores[i]; sem.predecessor(r) != nil || s.shortageCause(sem, r) != "" {
+			return i
+		}
+	}
+	return -1
+}
+
+// slowestRefill returns the index of the semaphore whose budgets and backoff delay r the longest, or -1 if none delays
+// it. It ignores reservations.
+func (r *request) slowestRefill(now time.Duration) int {
+	slowest, latest := -1, now
+	for i, sem := range r.semaphores {
+		at := sem.budgets.BackoffUntil()
+		for b := range sem.budgets.Buckets {
+			if !sem.observeOnlyFor(r) {
+				at = max(at, b.ReadyAt(b.Cost(r.waiter.cost)))
+			}
+		}
+		if at > latest {
+			slowest, latest = i, at
+		}
+	}
+	return slowest
+}
+
+// setAwaited makes r, a first candidate, wait for r.semaphores[i]. A request for several semaphores also records what
+// it lacked there.
+func (s *State) setAwaited(r *request, i int) {
+	w := r.waiter
+	w.awaitedIndex = i
+	if len(r.semaphores) == 1 {
+		return
+	}
+	cause := s.shortageCause(r.awaitedAsHead(), r)
+	if cause == CausePermits || cause == CauseReserved {
+		w.lackedPermits = true
+		w.permitWait.begin(s.now)
+		return
+	}
+	w.permitWait.end(s.now)
+	if cause == CauseBudget {
+		w.budgetWasDrained = w.lackedPermits
+	}
+}

@@ -1,0 +1,151 @@
+package semaphore
+
+import (
+	"slices"
+	"strings"
+)
+
+// Some waiters must be passed over. Say 100,000 requests for db and licence wait for the licence, and behind them one
+// request wants only db. With a single list, each release of db would walk past all 100,000 to find it.
+//
+// So waiters that are held back for the same reason share a subqueue, and only its head competes for a grant. The head
+// is called a candidate at the semaphore that it waits for. Here there are two subqueues. The head of "db and licence"
+// is a candidate at licence, and the head of "db" is the only candidate at db. Many similar subqueues can form a
+// bundle, which has one candidate for all of them (queue_bundle.go).
+
+// subqueue has waiters that are served strictly in order: all of one share, or all for the same set of semaphores.
+type subqueue struct {
+	// requestSet has the waiters, by waiter.entry.
+	requestSet
+	// name is that of the share, or else the subqueue's key in State.subqueues.
+	name string
+	// total is what the waiters ask for together, which forecasts need.
+	total total
+	// share is nil without ShareBy.
+	share *share
+	// candidate is zero while the subqueue is empty or in a bundle, or while refreshShare holds its share back.
+	candidate candidate
+	// bundle is the bundle that the subqueue belongs to, or nil.
+	bundle *bundle
+	// bundled is the entry of the subqueue's head in bundle.heads.
+	bundled entry
+}
+
+// candidate says where the head of a subqueue or a bundle is listed, so that it can be taken out again.
+type candidate struct {
+	// sem is the semaphore whose queue.candidates has the head.
+	sem  *semaphore
+	head entry
+}
+
+// subqueueName returns the same name for any order of the semaphores, which it sorts.
+func subqueueName(semaphores []string) string {
+	slices.Sort(semaphores)
+	return strings.Join(semaphores, "\x00")
+}
+
+// subqueueOf returns the subqueue that r is in or would enter, or nil if there is none yet.
+func (s *State) subqueueOf(r *request) *subqueue {
+	if r.waiter.subqueue != nil {
+		return r.waiter.subqueue
+	}
+	if shares := r.semaphores[0].shares; shares != nil {
+		return &shares.of(r.lease.Permits[0].Share).subqueue
+	}
+	return s.subqueues[subqueueName(r.lease.semaphoreNames())]
+}
+
+// openSubqueue returns the subqueue for r, and creates it if there is none.
+func (s *State) openSubqueue(r *request) *subqueue {
+	if shares := r.semaphores[0].shares; shares != nil { // A request for a semaphore with shares names no other.
+		return &shares.open(r.lease.Permits[0].Share).subqueue
+	}
+	name := subqueueName(r.lease.semaphoreNames())
+	if s.subqueues[name] == nil {
+		s.subqueues[name] = &subqueue{requestSet: newRequestSet(), name: name}
+	}
+	return s.subqueues[name]
+}
+
+func (s *State) enterSubqueue(r *request) {
+	sub := s.openSubqueue(r)
+	r.waiter.subqueue = sub
+	sub.Set(r.waiter.entry)
+	if sub.Len() == 1 {
+		for _, sem := range r.semaphores {
+			sem.queue.subqueues.Set(sub.name, sub)
+		}
+	}
+	sub.total.add(r, 1)
+	s.updateCandidate(sub)
+}
+
+func (s *State) leaveSubqueue(r *request) {
+	sub := r.waiter.subqueue
+	r.waiter.subqueue = nil
+	sub.Delete(r.waiter.entry)
+	if r.waiter.standsAside {
+		r.semaphores[0].queue.endAside(r)
+		s.markPending(r.semaphores[0]) // asideMax may have kept the first candidate from stepping aside.
+	}
+	if sub.Len() == 0 {
+		for _, sem := range r.semaphores {
+			sem.queue.subqueues.Delete(sub.name)
+		}
+		if sub.share == nil {
+			delete(s.subqueues, sub.name)
+		}
+	}
+	sub.total.add(r, -1)
+	s.updateCandidate(sub)
+}
+
+// updateCandidate makes the head of a subqueue a candidate at the semaphore that it waits for, by itself or through a
+// bundle. Call it after any change of the subqueue or its share.
+func (s *State) updateCandidate(sub *subqueue) {
+	head, _ := sub.Min()
+	if sub.share != nil {
+		s.setCandidate(&sub.candidate, s.refreshShare(sub.share, head.r))
+		return
+	}
+	name := bundleName(head.r)
+	if old := sub.bundle; old != nil {
+		old.remove(sub)
+		if old.name != name { // If the subqueue stays in the same bundle, that is updated below.
+			s.updateBundle(old)
+		}
+	}
+	if name == "" { // The subqueue belongs in no bundle.
+		s.setCandidate(&sub.candidate, head)
+		return
+	}
+	s.setCandidate(&sub.candidate, entry{})
+	s.openBundle(name).add(sub, head)
+	s.updateBundle(sub.bundle)
+}
+
+// setCandidate withdraws the candidate c, and lists head in its place, at the semaphore that head waits for. If head is
+// zero, c is only withdrawn. Another request may then be first at the old or the new semaphore, so both are served
+// again.
+func (s *State) setCandidate(c *candidate, head entry) {
+	old := *c
+	*c = candidate{head: head}
+	if head.r != nil {
+		c.sem = head.r.awaitedAsHead()
+	}
+	if *c == old {
+		return
+	}
+	if old.sem != nil {
+		old.sem.queue.candidates.Delete(old.head)
+	}
+	if c.sem != nil {
+		c.sem.queue.candidates.Set(head)
+	}
+	for _, sem := range []*semaphore{old.sem, c.sem} {
+		if sem != nil {
+			s.updateReservations(sem)
+			s.markPending(sem)
+		}
+	}
+}

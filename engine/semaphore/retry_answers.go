@@ -1,0 +1,295 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/tombstone"
+)
+
+// A caller that gets no answer cannot know whether its request was granted, so it asks again. That must neither take a
+// second permit nor cost the place in the queue. A call is a repetition in two cases:
+//
+//   - It has the ID of an earlier call. A replica sends that when it has lost its link to the leader.
+//   - It has a new ID, and the Key and the user of an earlier call. A client sends that when it retries or polls. The
+//     new call takes over: from now on it is the request's caller, and gets the events.
+//
+// Say call A asks for db with the key "job-7" and waits. Call B comes with the same key. A gets ErrSuperseded, and B
+// waits in A's place. B is granted the lease B, but the answer is lost. Call C comes with the key, and gets the lease
+// B, renewed and marked as Replayed. After the release, call D gets ErrReleased. EndedKept after the release, the key
+// begins a new request.
+//
+// The first row that applies decides what a repetition gets. Acquire checks the first three, and answerRepetition the
+// others.
+//
+//	If                                                      the repetition gets
+//	------------------------------------------------------  -----------------------------------------------------------
+//	it is a cancelled or overtaken attempt (retry_attempts.go)        ErrSuperseded
+//	it has the key, but other parameters (retry_fingerprint.go)   ErrKeyReused
+//	it has waited longer for an exclusive key (yieldsTo)    a new request; the waiter that had the key gets ErrKeyInUse
+//	the request was a consume, and was granted              a grant that is marked as Replayed, and costs nothing
+//	the request has ended, and still has its key (below)    the error for its ending, such as ErrReleased or ErrBroken
+//	the lease is revoked, and no connection would keep it   ErrRevoked
+//	another call has the key exclusively (retry_exclusive_key.go)     ErrKeyInUse
+//	a later call has taken over from it (lease_ownership.go)      ErrSuperseded
+//	data was lost (Rest), and the holder has not renewed    no lease yet (withhold)
+//	or attached the lease since
+//	the lease is uncollected, and frozen (request_polling.go)          a new request, at the old position
+//	the lease is uncollected                                that lease, as if it were granted now
+//	the request is a lease                                  that lease; a new ID also renews it,
+//	                                                        and moves it to the new caller
+//	the request is in the queue                             its place, and a wait that starts anew;
+//	                                                        with Wait 0, a refusal
+//
+// A lease that has expired uncollected leaves nothing to repeat, so even a call with its ID is a new request (retire).
+//
+// A key is free again, so that a call with it is a new request, as soon as the caller has nothing that it could get
+// twice:
+//
+//   - The request has left the queue without a grant, unless it was superseded in its group or removed by an operator.
+//     A request that has timed out is still in the queue while its place is kept (request.go).
+//   - The grant was undone, because its call was cancelled (undoGrant).
+//   - The lease has expired, was released as unfinished (markUnfinished), or has ended with its connection and may
+//     never have reached its caller (endLease). But if its group has a newer request by then, it keeps the key: an
+//     old job must not come back and supersede a new one.
+
+// findRepeated returns the request that a call repeats, or nil if the call is new. The error is ErrKeyReused.
+func (s *State) findRepeated(a *Acquire) (*request, *Error) {
+	if r := s.byID(a.ID); r != nil || a.Key == "" {
+		return r, nil
+	}
+	r := s.keys[key{a.Holder.owner(), a.Key}]
+	if r == nil {
+		r = s.findEnded(a.Holder.owner(), a.Key)
+	}
+	if r != nil && !r.isRepeatedBy(a) {
+		return nil, &Error{
+			Kind: ErrKeyReused.Kind,
+			Detail: fmt.Sprintf("the key %q was used for a request with other parameters; to continue that request, "+
+				"repeat its semaphores, permits, limit, ttl, priority, attributes and cost; "+
+				"for other work, choose a new key", a.Key),
+		}
+	}
+	return r, nil
+}
+
+// byID returns the request whose lease or latest call has this ID, or nil. If only a tombstone is left, it returns what
+// findEnded does.
+func (s *State) byID(id string) *request {
+	r := s.requests[id]
+	if r == nil {
+		r = s.findEnded(id)
+		if r != nil {
+			r.id = id
+		}
+	}
+	return r
+}
+
+// findEnded looks for a tombstone by an ID, or by an owner and a key. It returns nil, or a request that has only an
+// ending and a fingerprint, and is not part of the state.
+func (s *State) findEnded(texts ...string) *request {
+	t, ok := s.tombstones.Find(tombstone.Hash(texts...))
+	if !ok {
+		return nil
+	}
+	return &request{state: stateEnded, endCause: endings[t.Ending], fingerprint: uint64(t.Fingerprint)}
+}
+
+// answerRepetition answers a call that repeats r. Its cases are the rows of the table above. The result is that of
+// Acquire.
+func (s *State) answerRepetition(r *request, a *Acquire) (needsPolicy bool) {
+	switch {
+	case r.wasConsumed():
+		s.replayConsume(a, r.endCause == endConsumedOverLimit)
+	case r.state >= stateEnded:
+		err := r.endedError(a)
+		if a.Stay > 0 && err.Kind == ErrSuperseded.Kind {
+			s.keepEndedAnew(r)
+		}
+		s.fail(a.ID, err)
+	case r.state == stateHeld && r.lease.Revoked && !a.Keep:
+		// Without a connection, a grant would not tell the caller that it has to stop.
+		s.fail(a.ID, r.lease.revokedError())
+	case s.keyInUse(r, a):
+		s.failKeyInUse(r, a)
+	case r.isFormerAcquire(a.ID) || r.isDisplaced(a.Call) || r.isAttachedSince(a):
+		// The server or the client has sent the call again, and has yet to learn of the takeover.
+		s.fail(a.ID, r.takeoverError(a))
+	case r.state == stateHeld && s.recoveryPauseLeft() > 0 && !r.confirmed:
+		s.withhold(r, a)
+	case r.state == stateHeld && r.lease.Uncollected && r.frozen():
+		return s.queueAgain(r, a)
+	case r.state == stateHeld && r.lease.Uncollected:
+		s.collect(r, a)
+	case r.state == stateHeld:
+		s.replayGrant(r, a)
+	default:
+		s.resumeWait(r, a)
+	}
+	return false
+}
+
+// endedError returns the error for a repetition of r, which has ended.
+func (r *request) endedError(a *Acquire) *Error {
+	// An expired lease gives up its key, unless its group has a newer request. So a call that finds one by its key is
+	// superseded.
+	foundByKey := a.ID != r.latestAcquireID && a.ID != r.id
+	if r.endCause == EndExpired && foundByKey && a.Supersede != "" {
+		return supersededBy(a.Supersede)
+	}
+	return r.leaseEndedError()
+}
+
+// takeoverError returns the error for the call that loses r, when the call a and the latest call of r compete for it.
+// Call takeoverError before setLatestAcquire.
+func (r *request) takeoverError(a *Acquire) *Error {
+	if a.Call.ID != "" && a.Call.ID == r.call.ID {
+		return staleAttemptError()
+	}
+	// Clients up to release 0.4 match the first words of this text.
+	return &Error{
+		Kind:   ErrSuperseded.Kind,
+		Field:  "key",
+		Detail: "the same request was made again, and the newer call took over",
+	}
+}
+
+// withhold answers a repetition without its lease, during the pause after a loss of data (Rest). Nobody has confirmed
+// the lease since, by renewing or attaching it. So it may have been released or never committed, and a holder whose
+// record was lost may have its permits. The call is not kept, so whoever still waits must ask again: see
+// Event.Withheld.
+func (s *State) withhold(r *request, a *Acquire) {
+	sem := r.semaphores[0]
+	obstacle := Obstacle{Cause: CauseRecovering, Semaphore: sem.name}
+	arrival := s.arrivalOf(a)
+	if r.lease.Uncollected { // The lease may lapse during the pause, and its caller then needs its old position.
+		arrival = r.lease.arrival()
+	}
+	e := Event{ID: a.ID, Withheld: a.Wait > time.Nanosecond} // A wait that is used up is 1 ns, since 0 is a try.
+	if e.Withheld && a.ID != r.latestAcquireID {
+		e.Waiting = &Waiting{
+			AheadTotal: new(0),
+			Resting:    s.recoveryPauseLeft(),
+			Arrival:    arrival,
+			Obstacle:   obstacle,
+		}
+		s.emit(e)
+		return
+	}
+	e.Refused = &Refusal{
+		Semaphore: sem.name, Limit: sem.def.Limit, InUse: sem.inUse, Waiting: sem.queue.len(), AheadTotal: new(0),
+		Resting: s.recoveryPauseLeft(), RetryAfter: s.recoveryPauseLeft(), Arrival: arrival, Obstacle: obstacle,
+	}
+	e.Refused.setStay(min(a.Stay, r.lease.TTL))
+	s.emit(e)
+	// If the lease was granted to this very call, its replica never heard of it, and nobody would release it.
+	s.Cancel(s.now, a.ID, true /* keepPlace */)
+}
+
+// replayGrant answers a repetition with the lease that r holds. The lease keeps the ID of the call that it was granted
+// to.
+func (s *State) replayGrant(r *request, a *Acquire) {
+	if a.ID != r.latestAcquireID {
+		s.takeOverLease(r, a)
+	}
+	l := *r.lease
+	l.Replayed = a.ID != r.id
+	l.Report = s.report(r.semaphores, l.Permits, a.Cost, a.Rate != nil)
+	s.emit(Event{ID: a.ID, Granted: &l})
+}
+
+// takeOverLease moves the lease of r to the call a, and renews it.
+func (s *State) takeOverLease(r *request, a *Acquire) {
+	s.setLatestAcquire(r, a)
+	r.mayBeInUse = r.mayBeInUse || !a.Call.retries(r.call)
+	s.move(r, a.Keep)
+	if a.exclusive() && a.Call.ID != r.call.ID {
+		s.raiseFence(r)
+	}
+	s.setCall(r, a.Call)
+	s.registerIDs(r)
+}
+
+// resumeWait answers a repetition of a request that is in the queue. The request keeps its place, and waits for a.Wait
+// from now. A poller that asks with neither a Wait nor a Stay gives its place up.
+func (s *State) resumeWait(r *request, a *Acquire) {
+	givesUp := r.waiter.betweenPolls && a.Wait == 0 && a.Stay == 0
+	if a.ID != r.latestAcquireID {
+		s.takeOverWaiter(r, a)
+	}
+	s.resumeStay(r, a)
+	if r.state == statePlaceKept {
+		s.dequeue(r)
+		s.enqueue(r, false /* placeKept */)
+		s.servePending()
+	}
+	if !r.inQueue() {
+		return // servePending has answered it.
+	}
+	if givesUp {
+		sem := r.blockedAt()
+		s.dequeue(r)
+		s.refuse(r, sem)
+		s.remove(r)
+		return
+	}
+	if a.Wait == 0 {
+		s.handleTimeout(r)
+		return
+	}
+	if r.waiter.sparesHolders && s.dueWithin(r, a.Wait) {
+		s.stopSparing(r)
+	}
+	s.restartWaitTimer(r, a.Wait)
+}
+
+// takeOverWaiter gives the place of r to the call a, and fails the former call if that still waits. The lease will
+// have the ID of a.
+func (s *State) takeOverWaiter(r *request, a *Acquire) {
+	if r.hasCaller() {
+		s.fail(r.latestAcquireID, r.takeoverError(a))
+	}
+	s.setLatestAcquire(r, a)
+	r.firstID = cmp.Or(r.firstID, r.id)
+	s.firstIDs[r.firstID] = r
+	r.id = a.ID
+	r.lease.ID = a.ID
+	r.lease.Kept = a.Keep
+	r.waiter.nestedIn = a.NestedIn
+	s.setCall(r, a.Call)
+	s.registerIDs(r)
+}
+
+// setLatestAcquire directs the events of r to the call a. Call setCall and registerIDs afterwards.
+func (s *State) setLatestAcquire(r *request, a *Acquire) {
+	r.displace(a.Call)
+	delete(s.requests, r.latestAcquireID)
+	r.latestAcquireID = a.ID
+	r.revocable = a.Revocable
+	r.exclusion = exclusion{on: a.exclusive()}
+}
+
+// replayConsume answers the repetition of a consume, and charges nothing. Only the outcome is kept, so it builds the
+// grant from a.
+func (s *State) replayConsume(a *Acquire, overLimit bool) {
+	l := &Lease{ID: a.ID, End: Never, Replayed: true, OverLimit: overLimit}
+	var semaphores []*semaphore
+	for i, want := range a.Wants {
+		sem, ok := s.semaphores.Get(want.Semaphore)
+		if !ok {
+			sem = s.fromTemplate(want.Semaphore)
+		}
+		if sem != nil {
+			semaphores = append(semaphores, sem)
+			l.Permits = append(l.Permits, requestedPermits(a, i, sem))
+		}
+	}
+	l.Report = s.report(semaphores, l.Permits, nil /* cost */, a.Rate != nil)
+	if s.repeatedKeys.add(s.now, a) {
+		l.Report = cmp.Or(l.Report, &Report{})
+		l.Report.warn(repeatedKeyWarning)
+	}
+	s.emit(Event{ID: a.ID, Granted: l})
+}

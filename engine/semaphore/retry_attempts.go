@@ -1,0 +1,141 @@
+package semaphore
+
+import (
+	"math"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/storage"
+	"github.com/permitd/permitd/engine/internal/tombstone"
+)
+
+// This file refuses attempts that arrive too late. A client library that gets no answer asks again through another
+// replica, but its first message may still be on its way.
+//
+// Say attempt 1 of a call is stuck in replica A. The library sends attempt 2 through replica B, and waits there. Then
+// attempt 1 reaches the leader. It has the same key, so it would take the request over (retry_answers.go), and the
+// grant would go to a connection that nobody reads. But the request remembers the number 2, so attempt 1 gets
+// ErrSuperseded.
+//
+// Or say the caller gives up, and its cancel arrives before attempt 1, which would then take a permit that nobody
+// releases. No request exists that could remember the cancel. So the call gets a tombstone, a small stored marker that
+// holds the number of its first valid attempt for a minute (EndedKept). After a cancel, that number is above
+// AttemptMax.
+
+// Bounds of a Call.
+const (
+	// CallIDMax is the length of the longest ID, in bytes.
+	CallIDMax  = 64
+	AttemptMax = math.MaxInt32
+)
+
+// Call names one call of a client library, and one of its attempts. Attempts can arrive in any order, and also after
+// the caller has given up. The zero value names no call.
+type Call struct {
+	// ID is random. It is also the request's Key, unless the caller chose one.
+	ID string `json:"id"`
+	// Attempt counts from 1, and grows with each acquire, consume and attach.
+	Attempt uint32 `json:"attempt"`
+}
+
+// Validate returns an *Error unless c is zero, or has both an ID and an Attempt within their bounds.
+func (c Call) Validate() error {
+	switch {
+	case c == Call{}:
+		return nil
+	case c.Attempt < 1 || c.Attempt > AttemptMax:
+		return invalid("attempt", "must be 1 to %d, and is needed with call", AttemptMax)
+	}
+	return ValidText("call", c.ID, 1, CallIDMax)
+}
+
+func staleAttemptError() *Error {
+	return &Error{
+		Kind:   ErrSuperseded.Kind,
+		Field:  "attempt",
+		Detail: "this call was cancelled, or another attempt of it took over",
+	}
+}
+
+// isStaleAttempt reports whether an attempt was cancelled, or overtaken by a later one. r is the request that it is
+// for, or nil.
+func (s *State) isStaleAttempt(owner string, c Call, r *request) bool {
+	if c.ID == "" {
+		return false
+	}
+	overtaken := r != nil && r.call.ID == c.ID && c.Attempt < r.call.Attempt
+	return overtaken || c.Attempt < s.firstValidAttempt(owner, c.ID)
+}
+
+// callTag is hashed with an owner and an ID to find the tombstone of a call. It keeps those apart from the tombstones
+// of keys, since no user's name has a control character.
+const callTag = "\x01call"
+
+// firstValidAttempt returns the lowest attempt that a call's tombstone still accepts, or 0 if there is no tombstone.
+// The number is stored in the field Fingerprint, which a call does not otherwise need.
+func (s *State) firstValidAttempt(owner, id string) uint32 {
+	t, _ := s.tombstones.Find(tombstone.Hash(callTag, owner, id))
+	return t.Fingerprint
+}
+
+// voidAttemptsBefore adds a tombstone that refuses the attempts before c for EndedKept. The user is charged for its
+// memory.
+func (s *State) voidAttemptsBefore(c Call, owner, user string) {
+	if c.Attempt > 1 && s.format >= storage.FormatTombstones && c.Attempt > s.firstValidAttempt(owner, c.ID) {
+		hash := tombstone.Hash(callTag, owner, c.ID)
+		s.tombstones.Add(s.now, user, hash, 0 /* no key */, tombstone.Tombstone{Fingerprint: c.Attempt})
+	}
+}
+
+// setCall makes c the latest attempt for r. If r belonged to another call, a tombstone goes on refusing the late
+// attempts of that call.
+func (s *State) setCall(r *request, c Call) {
+	if c.ID != r.call.ID {
+		s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
+		s.unregisterCall(r)
+	}
+	r.call = c
+	s.registerCall(r)
+}
+
+// retries reports whether c is a later attempt of the same call. Only then may a cancel of c also undo the earlier
+// attempt's grant. An equal number is no retry: a load balancer may send one attempt twice, and the caller may be using
+// either answer.
+func (c Call) retries(earlier Call) bool { return c.ID == earlier.ID && c.Attempt > earlier.Attempt }
+
+// keyIsCallID reports whether the key of r is the ID of its call, so that no other call will ask for r.
+func (r *request) keyIsCallID() bool { return r.call.ID != "" && r.call.ID == r.key.name }
+
+// IsFollowUp reports whether a only asks what has become of an earlier request: a does not wait, its key is the ID of
+// its call, and a request has that key. A client that cannot cancel sends a follow-up to learn whether it has a lease
+// to release.
+func (s *State) IsFollowUp(a *Acquire) bool {
+	return a.Wait == 0 && a.Call.ID != "" && a.Call.ID == a.Key && s.keys[key{a.Holder.owner(), a.Key}] != nil
+}
+
+// If a user has no memory left for the tombstone of a cancel, it is charged to spareUser, who may use 1/spareDivisor of
+// the memory limit. Refusing the cancel would let a late attempt in as soon as there is room again.
+const (
+	spareUser    = "(cancels)"
+	spareDivisor = 32
+)
+
+// CancelCall is Cancel for a call with this key and ID, through whichever replica it was made. Attempts that are still
+// on their way are refused for EndedKept. It fails with ErrOverloaded if memory is full and a flood of cancels has used
+// up their reserve.
+func (s *State) CancelCall(now time.Duration, by Holder, keyName, id string) error {
+	s.Expire(now)
+	user := by.Principal
+	if r := s.findCall(by.owner(), keyName, id); r != nil {
+		if r.inQueue() && r.hasCaller() {
+			s.fail(r.latestAcquireID, staleAttemptError())
+		}
+		s.Cancel(now, r.latestAcquireID, false /* keepPlace */)
+	} else if err := s.memory.CheckMemory(user, tombstone.Bytes); err != nil {
+		if s.memory.UsedBy(spareUser) >= s.memory.Limit/spareDivisor {
+			return err
+		}
+		user = spareUser
+	}
+	s.voidAttemptsBefore(Call{id, AttemptMax + 1}, by.owner(), user)
+	return nil
+}

@@ -1,0 +1,156 @@
+package semaphore
+
+import (
+	"slices"
+
+	"github.com/permitd/permitd/engine/internal/storage"
+	"github.com/permitd/permitd/engine/internal/tombstone"
+)
+
+// A retry (retry_answers.go) can arrive after its lease has ended, and must not take a second permit. So the state
+// keeps an ended request for EndedKept, which is a minute. Usually a tombstone of 21 bytes will do, which has hashes of
+// the ID, the key and the parameters, and how the lease ended. The whole request is kept if more is needed (see
+// retire).
+
+// These are the causes of a lease's end, as Ended.Why and the records have it.
+const (
+	EndReleased = "released"
+	EndExpired  = "expired"
+	EndBroken   = "broken"
+	// EndDeleted means that the lease's semaphore was deleted.
+	EndDeleted = "deleted"
+	// EndMoved means that the lease goes on at another connection.
+	EndMoved = "moved"
+	// endConsumed means that the lease ended with its grant. It occurs only in records.
+	endConsumed = "consumed"
+	// endSuperseded means that a newer request of the group came before the grant. It occurs only in records.
+	endSuperseded = "superseded"
+	// endRemoved means that the request was revoked before its grant. It occurs only in records, from format 5.
+	endRemoved = "removed"
+
+	// endConsumedOverLimit is endConsumed for a request over a limit that ObserveOnly does not enforce. It occurs only
+	// in records, from format 6.
+	endConsumedOverLimit = "consumed over the limit"
+)
+
+// endings lists the causes of an end. Tombstones store an index into it, so only append to it.
+var endings = []string{
+	EndReleased, EndExpired, EndBroken, EndDeleted, endConsumed, endSuperseded, endRemoved, endConsumedOverLimit,
+}
+
+func (r *request) wasConsumed() bool {
+	return r.endCause == endConsumed || r.endCause == endConsumedOverLimit
+}
+
+// retire keeps what retries need of a lease that has just ended. If the lease has expired uncollected and has given up
+// its key, they need nothing: its caller was still waiting, so a call that is sent again must queue again. For any
+// other lease they need only a tombstone, unless:
+//
+//   - the storage format has no tombstones,
+//   - the error for a retry has a reason, for which a tombstone has no room,
+//   - the request is in a group, where it goes on superseding older requests (request_supersede.go), or
+//   - the holder may still report what it has used (budget_usage.go).
+func (s *State) retire(r *request) {
+	if r.lease.Uncollected && r.endCause == EndExpired && r.key.name == "" {
+		r.state = stateForgotten
+		s.trimEnded(r)
+		return
+	}
+	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
+	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
+		s.forget(r)
+		return
+	}
+	s.ended = append(s.ended, r)
+	s.trimEnded(r)
+}
+
+// keepEndedAnew lets EndedKept begin again for r, which was superseded and is still polled for. Once it was forgotten,
+// its next poll would pass for the newest request of its group. It does nothing if only a tombstone is left of r.
+func (s *State) keepEndedAnew(r *request) {
+	if s.requests[r.id] != r {
+		return
+	}
+	for i, ended := range slices.Backward(s.ended) { // Only what has ended since the last poll comes after r.
+		if ended == r {
+			s.ended = append(slices.Delete(s.ended, i, i+1), r)
+			r.endedAt = s.now
+			s.markLeaseDirty(r)
+			return
+		}
+	}
+}
+
+// trimEnded frees what an ended request no longer needs, once none of its permits is cooling, that is, blocked by
+// MinHold. A request in stateForgotten is removed. Any other loses its Lease, unless a repeated Break or a late report
+// of usage may need that.
+func (s *State) trimEnded(r *request) {
+	s.markLeaseDirty(r)
+	if slices.ContainsFunc(r.cooling, func(slots Slots) bool { return len(slots) > 0 }) {
+		return
+	}
+	if r.lease != nil {
+		s.leases.Delete(r.lease.Fence)
+		s.takenOver.Delete(r.lease.Fence)
+	}
+	if r.state == stateForgotten {
+		s.remove(r)
+	} else if r.endCause != EndBroken && !r.awaitsUsage {
+		r.lease = nil
+		r.semaphores = nil
+		r.cooling = nil
+		r.attributes = nil
+		r.memory.Resize(r.footprint())
+	}
+}
+
+// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the storage format has them.
+func (s *State) forget(r *request) {
+	keylessConsume := r.wasConsumed() && r.key.name == ""
+	if s.format >= storage.FormatTombstones && s.canStoreEndCause(r) && s.now < r.endedAt+EndedKept && !keylessConsume {
+		s.addTombstone(r)
+	}
+	r.state = stateForgotten
+	r.awaitsUsage = false
+	s.freeKey(r)
+	s.trimEnded(r)
+}
+
+// addTombstone leaves a tombstone for a request that has ended.
+func (s *State) addTombstone(r *request) {
+	var key uint64
+	if r.key.name != "" {
+		key = tombstone.Hash(r.key.principal, r.key.name)
+	}
+	t := tombstone.Tombstone{Fingerprint: uint32(r.fingerprint), Ending: uint8(slices.Index(endings, r.endCause))}
+	s.tombstones.Add(s.now, r.memory.User(), tombstone.Hash(r.id), key, t)
+}
+
+// leaseEndedError is the error for a lease that has ended.
+func (r *request) leaseEndedError() *Error {
+	switch r.endCause {
+	case EndReleased, endConsumed, endConsumedOverLimit:
+		return &Error{Kind: ErrReleased.Kind, Detail: "the lease was released"}
+	case endSuperseded:
+		return supersededBy(r.reason)
+	case endRemoved:
+		return removedError(r.reason)
+	case EndExpired:
+		detail := "the lease was not renewed in time and has expired"
+		if r.reason != "" {
+			detail = "the lease has expired, because " + r.reason
+		}
+		return &Error{Kind: ErrExpired.Kind, Reason: r.reason, Detail: detail + "; its permits may be held by others"}
+	case EndDeleted:
+		return &Error{
+			Kind:   ErrBroken.Kind,
+			Reason: "the semaphore was deleted",
+			Detail: "the semaphore was deleted, and the lease with it",
+		}
+	}
+	detail := "the lease was broken by an operator"
+	if r.reason != "" {
+		detail += ": " + r.reason
+	}
+	return &Error{Kind: ErrBroken.Kind, Reason: r.reason, Detail: detail}
+}

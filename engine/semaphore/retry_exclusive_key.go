@@ -1,0 +1,99 @@
+package semaphore
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/tidwall/btree"
+)
+
+// Normally a call with the key of a waiter or a lease takes it over (retry_answers.go), so two jobs with one key could
+// both work. If both set Acquire.ExclusiveKey, the second job gets ErrKeyInUse instead. It can take the lease over only
+// after the holder has lost its connection and TakeoverDelay has passed, and the lease then gets a larger fence.
+
+// TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
+// its key.
+const TakeoverDelay = 3 * time.Second
+
+// exclusion is a request's state for Acquire.ExclusiveKey. With the zero value, any call with the key may take over.
+type exclusion struct {
+	// on says that the request has asked for an exclusive key.
+	on bool
+	// disconnected says that the holder's connection has ended. Lists show that, so it is set even if on is false.
+	disconnected bool
+	// takeoverAt is when another call may take the key. It is 0 until such a call has asked this leader after the
+	// disconnection.
+	takeoverAt time.Duration
+}
+
+func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
+
+// keyInUse reports whether a must be refused, because r waits or holds with the same exclusive key for another call.
+func (s *State) keyInUse(r *request, a *Acquire) bool {
+	// A waiter in statePlaceKept has no caller at the moment, so another call may take its key.
+	present := r.state == stateHeld || (r.inQueue() && r.state != statePlaceKept)
+	reconnectTimedOut := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
+	return r.exclusion.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
+}
+
+// failKeyInUse refuses a with ErrKeyInUse. If the holder of r is disconnected, the first refusal starts TakeoverDelay.
+// The delay starts no earlier, because only a call that gets through shows that the holder could have reconnected.
+func (s *State) failKeyInUse(r *request, a *Acquire) {
+	err := &Error{Kind: ErrKeyInUse.Kind, Detail: fmt.Sprintf("the key %q is in use", r.key.name)}
+	if r.lease.Holder.Name != "" {
+		err.Detail += " by " + r.lease.Holder.Name
+	}
+	if r.exclusion.disconnected {
+		r.exclusion.takeoverAt = cmp.Or(r.exclusion.takeoverAt, s.now+TakeoverDelay)
+		err.Reason = "disconnected"
+		err.Detail = err.Detail + ", which may still reconnect"
+	} else if r.state == stateHeld {
+		err.Detail += ", which may still be working; " + s.waysToEnd(r.lease)
+	}
+	s.fail(a.ID, err)
+}
+
+// waysToEnd returns advice for an error message: when l expires, and how to break it. The holder's machine may have
+// died, which the leader cannot tell. After a break, the key's next call gets the end of l as its answer.
+func (s *State) waysToEnd(l *Lease) string {
+	expiry := "never expires"
+	if l.End != Never {
+		expiry = fmt.Sprintf("expires in %v unless it is renewed", max(time.Second, (l.End-s.now).Round(time.Second)))
+	}
+	return fmt.Sprintf("its lease %s %s; a break also ends this call and blocks its key for a minute, "+
+		"but `permitd break` frees its permits if its machine is known to be dead", l.ID, expiry)
+}
+
+// raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working.
+// The lease keeps the time of its grant, so the order of fences is not always that of ages. collect uses it too.
+func (s *State) raiseFence(r *request) {
+	old := r.lease.Fence
+	oldCooling := r.coolingEntry()
+	s.fence++
+	s.unscheduleAndClone(r).Fence = s.fence
+	s.scheduleExpiry(r)
+	reindex := func(byFence *btree.Map[int64, *request]) {
+		if _, found := byFence.Delete(old); found {
+			byFence.Set(s.fence, r)
+		}
+	}
+	reindex(&s.leases)
+	s.takenOver.Delete(old)
+	s.takenOver.Set(s.fence, r)
+	for i, sem := range r.semaphores {
+		reindex(&sem.holders)
+		if sem.shares != nil {
+			reindex(&sem.shares.open(r.lease.Permits[i].Share).holders)
+		}
+		if _, found := sem.coolingLeases.Delete(oldCooling); found {
+			sem.coolingLeases.Set(r.coolingEntry())
+		}
+	}
+}
+
+// yieldsTo reports whether the waiter r must give its exclusive key up to a. That is so if a has waited for longer, and
+// r got the key only by reaching a new leader first.
+func (s *State) yieldsTo(r *request, a *Acquire) bool {
+	return r.inQueue() && s.keyInUse(r, a) && 0 < a.Arrival && a.Arrival < r.arrival
+}

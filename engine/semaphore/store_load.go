@@ -1,0 +1,486 @@
+package semaphore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/engine/internal/codec"
+	"github.com/permitd/permitd/engine/internal/definition"
+	"github.com/permitd/permitd/engine/internal/slots"
+	"github.com/permitd/permitd/engine/internal/storage"
+	"github.com/permitd/permitd/engine/internal/tombstone"
+)
+
+// A new leader begins with an empty State, and must not grant a permit that is still held. This file rebuilds the state
+// from the records of the last leader (store_write.go). Load restores templates before semaphores, and semaphores
+// before their leases, since each refers to the one before. Waiters are not stored, and ask again (queue_failover.go).
+
+// ErrDamaged is wrapped by errors about records that do not decode.
+var ErrDamaged = errors.New("damaged record")
+
+func damaged(key string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w %q: %w", ErrDamaged, key, err)
+}
+
+// decode decodes a record, and validates it if its type has a check method.
+func decode[T any](value string) (record T, err error) {
+	err = codec.Decode([]byte(value), &record)
+	if c, ok := any(&record).(interface{ check() error }); ok && err == nil {
+		err = c.check()
+	}
+	return record, err
+}
+
+func (record *semaphoreRecord) check() error {
+	if record.Definition.Limit < 1 && record.Shared == "" {
+		return errors.New("no limit")
+	}
+	if slices.Contains(record.Promotions, nil) {
+		return errors.New("an empty promotion")
+	}
+	return nil
+}
+
+func (record *leaseRecord) check() error {
+	unknownEnding := record.How != "" && !slices.Contains(endings, record.How)
+	heldWithoutPermits := record.How == "" && len(record.Permits) == 0
+	wrongWeight := slices.ContainsFunc(record.Permits, func(p permitsRecord) bool { return p.Slots.Len() != p.Weight })
+	if unknownEnding || heldWithoutPermits || wrongWeight {
+		return errors.New("its fields contradict each other")
+	}
+	return nil
+}
+
+// keyPrefix returns a key up to and including its first slash, or "" if it has none.
+func keyPrefix(key string) string { return key[:strings.IndexByte(key, '/')+1] }
+
+// CheckRecord returns an error that wraps ErrDamaged if Load could not decode a record. Keys that Load ignores pass.
+func CheckRecord(key, value string) (err error) {
+	switch cmp.Or(keyPrefix(key), key) {
+	case semaphorePrefix:
+		_, err = decode[semaphoreRecord](value)
+	case leasePrefix:
+		_, err = decode[leaseRecord](value)
+	case usagePrefix:
+		_, err = decode[usageRecord](value)
+	case budget.RecordPrefix:
+		err = budget.CheckRecord(value)
+	case definition.RecordPrefix:
+		err = definition.NewStore(nil).Load(key, value)
+	case templatePrefix:
+		_, err = decode[Template](value)
+	case topUpKeyPrefix:
+		_, err = decode[topUpKey](value)
+	case tombstone.RecordPrefix:
+		err = tombstone.CheckRecord(value, len(endings))
+	case revisionPrefix, fenceKey, longestKey, emptiedKey, budget.DateKey:
+		_, err = strconv.ParseInt(value, 10, 64)
+	}
+	return damaged(key, err)
+}
+
+// Load reads the records of an earlier leader into a new State. It ignores keys that it does not know, such as those of
+// policies. Fences from now on are larger than the stored one. In case that was lost, they are also at least term<<21.
+//
+// The error lists records that cannot be used; all others are in force. If it wraps ErrDamaged, the state may lack a
+// lease that is held and must not grant; no record is deleted then. Otherwise the records are orphans, which are
+// deleted: nodes that have lost data may leave a lease without its semaphore.
+func (s *State) Load(now time.Duration, term int64, records map[string]string) error {
+	s.now = now
+	s.loadedAt = now
+	byPrefix := map[string][]Change{leasePrefix: make([]Change, 0, len(records))}
+	for key, value := range records {
+		prefix := keyPrefix(key)
+		byPrefix[prefix] = append(byPrefix[prefix], Change{key, value})
+	}
+	var problems []error
+	var orphans []Change
+	reportProblem := func(key string, err error) {
+		if errors.Is(err, ErrUnknownSemaphore) {
+			problems = append(problems, fmt.Errorf("record %q: %w", key, err))
+			orphans = append(orphans, Change{Key: key})
+		} else if err != nil {
+			problems = append(problems, damaged(key, err))
+		}
+	}
+	restore := func(prefix string, restoreRecord func(name, value string) error) {
+		// The state's B-trees fill faster in the order of their keys.
+		slices.SortFunc(byPrefix[prefix], func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
+		for _, record := range byPrefix[prefix] {
+			reportProblem(record.Key, restoreRecord(record.Key[len(prefix):], record.Value))
+		}
+	}
+	number := func(key string) int64 {
+		n, err := strconv.ParseInt(cmp.Or(records[key], "0"), 10, 64)
+		problems = append(problems, damaged(key, err))
+		return n
+	}
+	s.fence = number(fenceKey)
+	s.ledger.Emptied = time.Duration(number(emptiedKey))
+	reportProblem(budget.DateKey, s.ledger.Load(budget.DateKey, cmp.Or(records[budget.DateKey], "0")))
+	longest := time.Duration(number(longestKey)) * time.Millisecond
+	restore(revisionPrefix, s.restoreRev)
+	restore(definition.RecordPrefix, func(hash, value string) error {
+		return s.definitions.Load(definition.RecordPrefix+hash, value)
+	})
+	restore(templatePrefix, s.restoreTemplate)
+	var outdated []*semaphore // Their records are written anew.
+	restore(semaphorePrefix, func(name, value string) error { return s.restoreSemaphore(name, value, &outdated) })
+	restore(usagePrefix, s.restoreUsage)
+	restore(budget.RecordPrefix, func(key, value string) error { return s.ledger.Load(budget.RecordPrefix+key, value) })
+	s.restoreLeases(byPrefix[leasePrefix], reportProblem)
+	restore(tombstone.RecordPrefix, func(number, value string) error {
+		return s.tombstones.Load(tombstone.RecordPrefix+number, value, len(endings))
+	})
+	emptiedKeys := s.restoreTopUpKeys(byPrefix[topUpKeyPrefix], reportProblem)
+	slices.SortFunc(s.ended, func(a, b *request) int { return cmp.Compare(a.endedAt, b.endedAt) })
+	s.templates.generation++ // The last leader may not have applied a changed template to all its semaphores.
+
+	for _, sem := range s.changes.semaphores { // What was loaded need not be written again.
+		names := slices.Clone(sem.pool.Names)
+		// Only now is it known which slots are taken.
+		sem.pool.Define(sem.def.LimitsOrNone().Slots, sem.def.LimitsOrNone().DisabledSlots)
+		// Keep the names of slots that are no longer listed. Only an edit drops them.
+		copy(sem.pool.Names, names)
+		sem.changed = false
+		sem.usage.changed = false
+	}
+	for _, r := range s.changes.requests {
+		r.changed = false
+	}
+	s.changes = changes{
+		fence:     s.fence,
+		emptied:   s.ledger.Emptied,
+		longest:   longest,
+		longestAt: now,
+		others:    s.changes.others,
+	}
+	s.Term(term)
+	s.memory.Limit = s.memoryLimit()
+	err := errors.Join(problems...)
+	if !errors.Is(err, ErrDamaged) {
+		s.changes.others = slices.Concat(s.changes.others, orphans, emptiedKeys)
+		s.trimTopUpKeys()
+		s.definitions.DropUnused()
+		for _, sem := range outdated {
+			s.markSemaphoreDirty(sem)
+		}
+	}
+	return err
+}
+
+func (s *State) restoreTemplate(_, value string) error {
+	t, err := decode[Template](value)
+	if err == nil {
+		s.setTemplate(&t)
+	}
+	return err
+}
+
+// sharedDefinitionOf returns the definition that a semaphore shares with the other semaphores of its template. The
+// record refers to that definition by a hash, or has a copy of it before storage format 5. If the nodes have lost the
+// definition, the template's present one stands in, so that the leases stay in force. The result is nil if the template
+// is gone too, or if the semaphore follows no template.
+func (s *State) sharedDefinitionOf(record *semaphoreRecord) *definition.Shared {
+	present := s.templates.shared[record.Template]
+	switch {
+	case record.Shared != "":
+		return cmp.Or(s.definitions.Find(record.Shared), present)
+	case record.Template == "" || record.Declared:
+		return nil
+	case present != nil && definition.Equal(present.Definition, &record.Definition):
+		return present
+	}
+	return s.definitions.Intern(record.Definition)
+}
+
+// restoreSemaphore adds the semaphore of a record to the state. It also appends the semaphore to outdated if the record
+// lacks the right reference to a shared definition.
+func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) error {
+	record, err := decode[semaphoreRecord](value)
+	if err != nil {
+		return err
+	}
+	d := record.Definition
+	shared := s.sharedDefinitionOf(&record)
+	if shared != nil {
+		d = shared.Definition
+		d.Paused, d.Pause = record.Definition.Paused, record.Definition.Pause
+	} else if record.Shared != "" {
+		return unknownSemaphore(name)
+	}
+	sem := s.newSemaphore(name, d)
+	sem.shared = shared
+	if s.storesTemplateReference(sem) && s.definitions.Key(shared) != record.Shared {
+		*outdated = append(*outdated, sem)
+	}
+	sem.rev = record.Rev
+	sem.declared = record.Declared
+	sem.changedAt = record.ChangedAt
+	sem.changedBy = record.ChangedBy
+	if u := record.Undeclared; u != nil {
+		sem.undeclared = true
+		sem.changedAt, sem.changedBy = u.At, u.By
+	}
+	sem.overridesPause = record.OwnPause != nil
+	sem.promotions = record.Promotions
+	for _, p := range sem.promotions {
+		p.sem = sem
+	}
+	sem.creator = record.Creator
+	sem.creatorRealm = record.CreatorRealm
+	sem.template = record.Template
+	sem.pool = slots.NewPool()
+	s.add(sem)
+	sem.written = true
+	sem.handover.waitedLately = record.WaitedLately
+	sem.pool.Names = record.SlotNames
+	sem.handover.hadWaiters = sem.handover.waitedLately
+	if sem.handover.waitedLately && s.format < storage.FormatWaiterCounts {
+		sem.handover.until = s.now + ReturnMax
+	}
+	return nil
+}
+
+func (s *State) restoreUsage(name, value string) error {
+	record, err := decode[usageRecord](value)
+	if err != nil {
+		return err
+	}
+	sem, ok := s.semaphores.Get(name)
+	if !ok {
+		return unknownSemaphore(name)
+	}
+	sem.budgets.Restore(record.Record)
+	sem.dataLossUnix = record.Lost
+	if record.Waiters.Count > 0 {
+		sem.handover.missing = record.Waiters
+		sem.handover.until = s.now + ReturnMax
+	}
+	sem.pool.Idle = record.Idle
+	sem.usage.written = true
+	return nil
+}
+
+// restoreLeases adds the held and the ended leases to the state, and calls report for each record that cannot be used.
+// It takes most of a failover's time if the state is large, so parts of it run in parallel.
+func (s *State) restoreLeases(records []Change, report func(key string, err error)) {
+	requests := make([]*request, 0, len(records))
+	leases := make([]entry, 0, len(records))
+	for i, d := range decodeLeases(records) {
+		if d.err == nil {
+			d.err = s.restoreRequest(&d)
+		}
+		if d.err != nil {
+			report(records[i].Key, d.err)
+			continue
+		}
+		requests = append(requests, d.r)
+		if d.r.lease != nil {
+			leases = append(leases, entry{sequence: d.fence, r: d.r})
+		}
+	}
+	var registering sync.WaitGroup
+	defer registering.Wait()
+	registering.Go(func() { // This needs no lock, since the code below uses none of the maps that register fills.
+		s.requests = make(map[string]*request, len(requests))
+		s.keys = make(map[key]*request, len(requests))
+		for _, r := range requests {
+			s.register(r)
+		}
+	})
+	// The B-trees of leases fill faster in the order of fences.
+	slices.SortFunc(leases, func(a, b entry) int { return cmp.Compare(a.sequence, b.sequence) })
+	for _, e := range leases {
+		s.restorePermits(e.r)
+	}
+	// A lease that was granted before one with a lower fence has got a new fence in a takeover (see raiseFence).
+	latest := -Never
+	s.leases.Scan(func(fence int64, r *request) bool {
+		if r.lease.Granted < latest {
+			s.takenOver.Set(fence, r)
+		}
+		latest = max(latest, r.lease.Granted)
+		return true
+	})
+}
+
+// decodedLease is a request that is not part of a state yet.
+type decodedLease struct {
+	r           *request
+	fence       int64
+	user, group string
+	err         error
+}
+
+// decodeLeases decodes the records on all cores, because nothing can be granted until it is done.
+func decodeLeases(records []Change) []decodedLease {
+	decoded := make([]decodedLease, len(records))
+	size := max(itemsPerSlice, len(records)/runtime.GOMAXPROCS(0)+1)
+	var work sync.WaitGroup
+	for first := 0; first < len(records); first += size {
+		work.Go(func() {
+			var record leaseRecord // All iterations share record and text, which saves allocations.
+			var text []byte
+			for i := first; i < min(first+size, len(records)); i++ {
+				clear(record.Permits)
+				record = leaseRecord{Permits: record.Permits[:0]}
+				text = append(text[:0], records[i].Value...)
+				decoded[i].err = cmp.Or(codec.Decode(text, &record), record.check())
+				if decoded[i].err == nil {
+					decoded[i] = record.decoded(records[i].Key[len(leasePrefix):])
+				}
+			}
+		})
+	}
+	work.Wait()
+	return decoded
+}
+
+// decoded builds the request that a record describes. It does not touch the State, so any goroutine may call it.
+func (record *leaseRecord) decoded(id string) decodedLease {
+	r := &request{
+		state:            stateHeld,
+		id:               id,
+		latestAcquireID:  cmp.Or(record.Caller, id),
+		formerAcquireIDs: record.FormerCallers,
+		displacedCalls:   record.DisplacedCalls,
+		key:              key{record.Principal, record.Key},
+		fingerprint:      record.Fingerprint,
+		arrival:          record.Arrival,
+		attributes:       record.Attributes,
+		revocable:        record.Revocable,
+		endCause:         record.How,
+		reason:           record.Reason,
+		endedAt:          record.EndedAt,
+		recorded:         recorded{written: true},
+	}
+	r.mayBeInUse = record.Attach > 1 // MayBeInUse is stored only with a Call. Without one, any move counts.
+	if record.Attempt > 0 {
+		r.call = Call{cmp.Or(record.Call, record.Key), record.Attempt}
+		r.mayBeInUse = record.MayBeInUse
+	}
+	if record.How != "" { // How is the cause of the lease's end.
+		r.state = stateEnded
+	}
+	if len(record.Permits) > 0 {
+		r.restoreLease(record)
+	}
+	user, _, _ := strings.Cut(record.Principal, "\n") // See Holder.owner.
+	return decodedLease{r: r, fence: record.Fence, user: cmp.Or(record.Holder.Principal, user), group: record.Group}
+}
+
+// restoreRequest finds the semaphores and the group of a request. Call register next, and restorePermits if it has a
+// lease.
+func (s *State) restoreRequest(d *decodedLease) error {
+	r := d.r
+	for i := range r.semaphores {
+		p := &r.lease.Permits[i]
+		sem, ok := s.semaphores.Get(p.Semaphore)
+		if !ok && r.state == stateHeld {
+			return unknownSemaphore(p.Semaphore)
+		} else if !ok {
+			sem = s.newSemaphore(p.Semaphore, Definition{}) // The semaphore was deleted since.
+		}
+		r.semaphores[i] = sem
+		if sem.def.ShareBy == "user" && r.heldOrCooling(i) > 0 {
+			p.Share = r.lease.Holder.Principal // Format 2 lacks it if share_by came after the grant.
+		}
+	}
+	s.sequence++
+	r.sequence = s.sequence
+	s.fence = max(s.fence, d.fence)
+	if r.state == stateHeld {
+		s.joinGroup(r, d.group)
+	} else {
+		s.ended = append(s.ended, r)
+		awaitLateUsage(r)
+	}
+	r.memory = s.memory.Charge(d.user, r.footprint())
+	return nil
+}
+
+// restoreLease gives r its lease, and its cooling slots, which were released but are still blocked by MinHold.
+func (r *request) restoreLease(record *leaseRecord) {
+	r.lease = &Lease{
+		ID:           r.id,
+		Fence:        record.Fence,
+		Holder:       record.Holder,
+		TTL:          record.TTL,
+		Granted:      record.Granted,
+		End:          record.End,
+		Waited:       record.Waited,
+		Attach:       record.Attach,
+		Final:        record.Final,
+		Kept:         record.Kept,
+		Policy:       record.Policy,
+		Revoked:      record.Revoked,
+		RevokeReason: record.RevokeReason,
+		OverLimit:    record.OverLimit,
+		Uncollected:  record.Uncollected,
+	}
+	if record.Uncollected && record.Caller == unknownCaller(r.id) {
+		r.latestAcquireID = r.id
+	}
+	r.awaitsUsage = record.AwaitsUsage
+	r.grantDate = record.Date
+	r.promisedEnd = record.PromisedEnd
+	record.Permits[0].Share = record.Share
+	r.exclusion = exclusion{on: record.Exclusive, disconnected: record.Disconnected}
+	r.semaphores = make([]*semaphore, len(record.Permits))
+	for i, p := range record.Permits {
+		r.lease.Permits = append(r.lease.Permits, Permits{
+			Semaphore: p.Semaphore,
+			Requested: p.Requested,
+			Weight:    p.Weight,
+			Slots:     p.Slots,
+			SlotNames: p.SlotNames,
+			Cost:      p.Cost,
+			Share:     p.Share,
+			Note:      p.Note,
+			Unpaid:    p.Unpaid,
+		})
+		if len(p.Cooling) > 0 {
+			if r.cooling == nil {
+				r.cooling = make([]Slots, len(record.Permits))
+			}
+			r.cooling[i] = p.Cooling
+		}
+	}
+}
+
+// restorePermits takes the slots that r holds or cools, and enters it into the indexes of leases.
+func (s *State) restorePermits(r *request) {
+	l := r.lease
+	for i, sem := range r.semaphores {
+		p := &l.Permits[i]
+		if r.state == stateHeld {
+			sem.pool.Hold(p.Slots)
+			sem.inUse += p.Weight
+		}
+		if r.cooling != nil && len(r.cooling[i]) > 0 {
+			sem.pool.Hold(r.cooling[i])
+			r.cool(i, r.cooling[i])
+		}
+		if n := r.heldOrCooling(i); n > 0 {
+			s.addSharePermits(sem, r, n)
+			sem.holders.Set(l.Fence, r)
+			s.leases.Set(l.Fence, r)
+		}
+	}
+	if r.state == stateHeld {
+		s.countTTL(l.TTL, 1)
+		s.scheduleExpiry(r)
+	}
+}

@@ -1,0 +1,416 @@
+package semaphore
+
+import (
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/engine/internal/storage"
+)
+
+// A new leader must know every lease and definition of the last one. This file encodes them as records, the keys and
+// values that the nodes store, and store_load.go reads them back. Whoever changes a stored field marks its owner dirty,
+// as with markLeaseDirty. Take then encodes each dirty record once, however often it has changed.
+//
+// During an upgrade an older release may lead, so the comments say from which storage format (SetFormat) a field is
+// stored, and which leaders erase it.
+
+// These are the keys of the records. The queues are not stored (queue_failover.go). Packages tombstone (since format
+// 3), budget (4) and definition (5) write further records.
+const (
+	// semaphorePrefix is followed by the semaphore's name.
+	semaphorePrefix = "s/"
+	// leasePrefix is followed by the lease's ID. An ended lease keeps its record while retries need more than a
+	// tombstone (retry_ended_leases.go), or while its permits cool until MinHold is over (lease.go).
+	leasePrefix = "l/"
+	fenceKey    = "fence"
+	// longestKey has the longest TTL of any lease in milliseconds, which is how long grants must pause after a loss of
+	// data. During that pause, it includes the leases that were lost.
+	longestKey = "longest"
+
+	// usagePrefix is followed by the name of a semaphore that has a usageRecord. Like templatePrefix and emptiedKey, it
+	// is stored from format 3.
+	usagePrefix = "u/"
+	// templatePrefix is followed by the template's pattern.
+	templatePrefix = "t/"
+	// emptiedKey has the time of State.EmptyBudgets, in nanoseconds on the leader's clock.
+	emptiedKey = "emptied"
+	// topUpKeyPrefix is followed by TopUp.keyHash. Releases up to 0.11 keep these records, and do not read them.
+	topUpKeyPrefix = "k/"
+)
+
+// longestKept is how long the record longestKey keeps a value before it may be lowered. Otherwise the record would be
+// written for each lease that comes and goes.
+const longestKept = time.Minute
+
+// semaphoreRecord is the stored form of a semaphore. The types semaphore and handover explain its fields.
+type semaphoreRecord struct {
+	// Definition has only Paused and Pause if Shared is set.
+	Definition   Definition `json:"d,omitzero"`
+	Rev          int64      `json:"r"`
+	Declared     bool       `json:"o,omitempty"`
+	ChangedAt    time.Time  `json:"t,omitzero"`
+	ChangedBy    string     `json:"b,omitempty"`
+	WaitedLately bool       `json:"l,omitempty"`
+	Template     string     `json:"p,omitempty"`
+	// SlotNames has the name of each slot, by its number.
+	SlotNames []string `json:"n,omitempty"`
+	// Creator may be erased by a leader of format 2.
+	Creator string `json:"c,omitempty"`
+	// CreatorRealm is erased by a leader before release 0.20. A creator with a realm can then no longer change the rate.
+	CreatorRealm string `json:"cr,omitempty"`
+	// OwnPause repeats Definition.Paused if that overrides the template. It is stored from format 4.
+	OwnPause *bool `json:"z,omitempty"`
+	// Shared is the key of the record with the template's definition. It is stored from format 5.
+	Shared string `json:"f,omitempty"`
+	// Promotions are erased by a leader of release 0.10, and the requests then have their old positions.
+	Promotions []*promotion `json:"j,omitempty"`
+	// Undeclared is set, in place of ChangedAt and ChangedBy, while the semaphore is undeclared. A leader before release
+	// 0.21 ignores and erases it, and so finds a semaphore that its callers have defined.
+	Undeclared *undeclaredRecord `json:"ud,omitempty"`
+}
+
+// undeclaredRecord says when a semaphore was undeclared, and by whom.
+type undeclaredRecord struct {
+	At time.Time `json:"t,omitzero"`
+	By string    `json:"b,omitempty"`
+}
+
+// usageRecord is the part of a semaphore that changes with its use. It is a separate record, so that a grant does not
+// write the definition again.
+type usageRecord struct {
+	budget.Record
+	// Idle has the free named slots, in the order in which they are handed out.
+	Idle []int `json:"i,omitempty"`
+	// Lost is the Unix time of a loss of data that emptied the budgets, or 0.
+	Lost int64 `json:"l,omitempty"`
+	// Waiters counts the waiters that the next leader must wait for (queue_failover.go). It is stored from format 4.
+	Waiters longWaiters `json:"w,omitzero"`
+}
+
+// leaseRecord is the stored form of a request that was granted or has ended. leaseRecord.set shows which field of Lease
+// or request each field stores.
+type leaseRecord struct {
+	Permits []permitsRecord `json:"p,omitempty"`
+	Fence   int64           `json:"f,omitempty"`
+	Holder  Holder          `json:"h,omitzero"`
+	TTL     time.Duration   `json:"t,omitempty"`
+	Granted time.Duration   `json:"g,omitempty"`
+	End     time.Duration   `json:"e,omitempty"`
+	Attach  int             `json:"a,omitempty"`
+	Final   bool            `json:"l,omitempty"`
+	Kept    bool            `json:"q,omitempty"`
+	Policy  Version         `json:"v,omitzero"`
+	Share   string          `json:"w,omitempty"`
+	Group   string          `json:"s,omitempty"`
+	// Arrival is stored only with Group.
+	Arrival time.Duration `json:"j,omitempty"`
+
+	Key string `json:"k,omitempty"`
+	// Principal is the owner of the key.
+	Principal string `json:"u,omitempty"`
+	// Fingerprint hashes the parameters that a retry with the same Key must repeat (retry_fingerprint.go).
+	Fingerprint uint64        `json:"i,omitempty"`
+	How         string        `json:"x,omitempty"`
+	Reason      string        `json:"y,omitempty"`
+	EndedAt     time.Duration `json:"z,omitempty"`
+
+	// A leader of format 2 erases this group of fields. It ignores the case of JSON keys, so a new key must differ from
+	// the old keys by more than case.
+	Caller        string            `json:"c,omitempty"` // Caller is left out if it equals the ID.
+	FormerCallers []string          `json:"o,omitempty"`
+	Attributes    map[string]string `json:"b,omitempty"`
+	Waited        time.Duration     `json:"d,omitempty"`
+	Revocable     bool              `json:"m,omitempty"`
+	Revoked       bool              `json:"r,omitempty"`
+	RevokeReason  string            `json:"n,omitempty"`
+
+	// AwaitsUsage is ignored by a leader of format 3, which takes no report of usage after a lease's end.
+	AwaitsUsage bool `json:"au,omitempty"`
+	// Date is request.grantDate. It is stored from format 4.
+	Date int64 `json:"da,omitempty"`
+
+	// A leader of release 0.4 erases the next three fields whenever the lease moves to another caller. The lease then
+	// has no Call, and a cancel never undoes its grant.
+	Call       string `json:"ca,omitempty"` // Call is left out if it equals the Key.
+	Attempt    uint32 `json:"at,omitempty"`
+	MayBeInUse bool   `json:"he,omitempty"`
+
+	// Exclusive and Disconnected are erased by a leader of release 0.5. Without Exclusive, Disconnected only serves the
+	// list of leases. It cannot allow a takeover later, because every release clears it when it sets Exclusive.
+	Exclusive    bool `json:"ex,omitempty"`
+	Disconnected bool `json:"dc,omitempty"`
+	// OverLimit is stored from format 6.
+	OverLimit bool `json:"ov,omitempty"`
+	// Uncollected is erased when a leader of release 0.15 writes the record. Such a leader must not hand the lease out
+	// without doing so, or the next leader would take a lease that is in use for uncollected. It writes the record for
+	// every repetition except a resent copy of the latest call. So Caller names a call that does not exist.
+	Uncollected bool `json:"uc,omitempty"`
+	// PromisedEnd is ignored and erased by a leader before release 0.18, under which a grace can cut a renewal short.
+	PromisedEnd time.Duration `json:"pe,omitempty"`
+	// DisplacedCalls is ignored and erased by a leader before release 0.22, under which those calls can take the lease
+	// back.
+	DisplacedCalls []string `json:"fc,omitempty"`
+}
+
+// unknownCaller returns leaseRecord.Caller for the uncollected lease with this ID.
+func unknownCaller(id string) string { return id + "?" }
+
+type permitsRecord struct {
+	Semaphore string `json:"s"`
+	Requested int    `json:"r"`
+	Weight    int    `json:"w"`
+	Slots     Slots  `json:"n"`
+	Cooling   Slots  `json:"c,omitempty"`
+
+	SlotNames []string         `json:"m,omitempty"`
+	Cost      map[string]int64 `json:"o,omitempty"`
+	// Share is empty for the first semaphore, whose share is in leaseRecord.Share.
+	Share string     `json:"h,omitempty"`
+	Note  PolicyNote `json:"p,omitzero"`
+
+	// Unpaid is erased by a leader of release 0.6, and then the metrics lack this cost.
+	Unpaid map[string]int64 `json:"u,omitempty"`
+}
+
+// changes collects the dirty records for the next State.Take.
+type changes struct {
+	semaphores []*semaphore
+	usages     []*semaphore
+	requests   []*request
+	// batch is what State.Batch returns.
+	batch int64
+	// fence, emptied and longest are the numbers as they were last written.
+	fence   int64
+	emptied time.Duration
+	longest time.Duration
+	// longestAt is when longest was written.
+	longestAt time.Duration
+	// others has the records that were encoded when they changed, such as templates and tombstones.
+	others []Change
+	// written is the batch that State.records builds and returns.
+	written []Change
+}
+
+// set queues an encoded record for the next batch. The value "" deletes the record.
+func (c *changes) set(key, value string) { c.others = append(c.others, Change{key, value}) }
+
+// write adds a record to the batch that is being built, so it may only be called from within State.records.
+func (c *changes) write(key, value string) { c.written = append(c.written, Change{key, value}) }
+
+// recorded tracks the stored record of the semaphore or request of which it is a part.
+type recorded struct {
+	// changed says that the record is dirty, and that its owner is listed in State.changes.
+	changed bool
+	// written says that the record exists, so it has to be deleted with its owner.
+	written bool
+}
+
+// write sets the record, or deletes it if value is "".
+func (r *recorded) write(c *changes, key, value string) {
+	if value != "" || r.written {
+		c.write(key, value)
+	}
+	r.changed = false
+	r.written = value != ""
+}
+
+func (s *State) markLeaseDirty(r *request) {
+	if !r.changed {
+		r.changed = true
+		s.changes.requests = append(s.changes.requests, r)
+	}
+}
+
+func (s *State) markSemaphoreDirty(sem *semaphore) {
+	if !sem.changed {
+		sem.changed = true
+		s.changes.semaphores = append(s.changes.semaphores, sem)
+	}
+}
+
+// hasUsage reports whether sem needs a usageRecord.
+func (s *State) hasUsage(sem *semaphore) bool {
+	return sem.def.Limits != nil || s.longWaiters(sem).Count > 0
+}
+
+func (s *State) markUsageDirty(sem *semaphore) {
+	if !sem.usage.changed && (s.hasUsage(sem) || sem.usage.written) {
+		sem.usage.changed = true
+		s.changes.usages = append(s.changes.usages, sem)
+	}
+}
+
+// records encodes what has changed since the last call. A semaphore or request that is no longer part of the state gets
+// the value "", which deletes its record.
+func (s *State) records() []Change {
+	s.tombstones.Flush()
+	c := &s.changes
+	c.batch++
+	c.written = c.written[:0]
+	for _, sem := range c.semaphores {
+		value := ""
+		if current, _ := s.semaphores.Get(sem.name); current == sem {
+			value = s.encoder.Encode(s.recordOf(sem))
+		}
+		sem.write(c, semaphorePrefix+sem.name, value)
+	}
+	c.written = slices.Insert(c.written, 0, c.others...) // recordOf may add to c.others, so this follows the loop.
+	for _, sem := range c.usages {
+		value := ""
+		if current, _ := s.semaphores.Get(sem.name); current == sem && s.hasUsage(sem) {
+			value = s.encoder.Encode(usageRecord{
+				Record:  sem.budgets.Record(),
+				Idle:    sem.pool.Idle,
+				Lost:    sem.dataLossUnix,
+				Waiters: s.longWaiters(sem),
+			})
+		}
+		sem.usage.write(c, usagePrefix+sem.name, value)
+	}
+	var record leaseRecord // All requests share one record, since this loop is most of the leader's work.
+	for _, r := range c.requests {
+		value := ""
+		if s.requests[r.id] == r && s.canStoreEndCause(r) {
+			record.set(r)
+			value = s.encoder.Encode(&record)
+		}
+		r.write(c, leasePrefix+r.id, value)
+	}
+	clear(c.semaphores)
+	clear(c.requests)
+	clear(c.usages)
+	c.semaphores = c.semaphores[:0]
+	c.requests = c.requests[:0]
+	c.usages = c.usages[:0]
+	c.others = nil
+	s.ledger.Flush()
+	s.writeNumbers()
+	return c.written
+}
+
+func (s *State) recordOf(sem *semaphore) semaphoreRecord {
+	record := semaphoreRecord{
+		Definition:   sem.def,
+		Rev:          sem.rev,
+		Declared:     sem.declared,
+		ChangedAt:    sem.changedAt,
+		ChangedBy:    sem.changedBy,
+		WaitedLately: sem.handover.waitedLately,
+		Template:     sem.template,
+		SlotNames:    sem.pool.Names,
+		Creator:      sem.creator,
+		CreatorRealm: sem.creatorRealm,
+		Promotions:   sem.promotions,
+	}
+	if sem.undeclared {
+		record.Undeclared = &undeclaredRecord{At: sem.changedAt, By: sem.changedBy}
+		record.ChangedAt, record.ChangedBy = time.Time{}, ""
+	}
+	if sem.overridesPause {
+		record.OwnPause = new(sem.def.Paused)
+	}
+	if s.storesTemplateReference(sem) {
+		record.Definition = Definition{Paused: sem.def.Paused, Pause: sem.def.Pause}
+		record.Shared = s.definitions.Key(sem.shared)
+	}
+	return record
+}
+
+// writeNumbers writes the records that concern the whole state.
+func (s *State) writeNumbers() {
+	c := &s.changes
+	if s.ledger.Emptied != c.emptied && s.format >= storage.FormatLimits {
+		c.emptied = s.ledger.Emptied
+		c.write(emptiedKey, strconv.FormatInt(int64(s.ledger.Emptied), 10))
+	}
+	if s.fence != c.fence {
+		c.fence = s.fence
+		c.write(fenceKey, strconv.FormatInt(s.fence, 10))
+	}
+	longest, _, _ := s.ttls.Max()
+	// Until the pause after a loss of data is over, the record also covers the leases that were lost.
+	mayShrink := s.now >= c.longestAt+longestKept && s.now >= s.recoveryPauseEnd
+	if longest > c.longest || (longest < c.longest && mayShrink) {
+		c.longest = longest
+		c.longestAt = s.now
+		roundedUp := (longest + time.Millisecond - 1).Milliseconds()
+		c.write(longestKey, strconv.FormatInt(roundedUp, 10))
+	}
+}
+
+// set overwrites record with the stored fields of r.
+func (record *leaseRecord) set(r *request) {
+	permits := record.Permits[:0]
+	*record = leaseRecord{
+		Key:         r.key.name,
+		Principal:   r.key.principal,
+		Fingerprint: r.fingerprint,
+		How:         r.endCause,
+		Reason:      r.reason,
+		EndedAt:     r.endedAt,
+	}
+	if r.latestAcquireID != r.id {
+		record.Caller = r.latestAcquireID
+	}
+	record.Attempt = r.call.Attempt
+	record.MayBeInUse = r.mayBeInUse && r.call.ID != ""
+	if !r.keyIsCallID() {
+		record.Call = r.call.ID
+	}
+	l := r.lease
+	if l == nil {
+		return
+	}
+	record.Fence = l.Fence
+	record.Holder = l.Holder
+	record.TTL = l.TTL
+	record.Granted = l.Granted
+	record.End = l.End
+	record.PromisedEnd = r.promisedEnd
+	record.Attach = l.Attach
+	record.Final = l.Final
+	record.Kept = l.Kept
+	record.Policy = l.Policy
+	record.Waited = l.Waited
+	record.Revoked = l.Revoked
+	record.RevokeReason = l.RevokeReason
+	record.FormerCallers = r.formerAcquireIDs
+	record.DisplacedCalls = r.displacedCalls
+	record.Attributes = r.attributes
+	record.Revocable = r.revocable
+	record.OverLimit = l.OverLimit
+	record.Uncollected = l.Uncollected
+	if l.Uncollected && record.Caller == "" {
+		record.Caller = unknownCaller(r.id)
+	}
+	record.AwaitsUsage = r.awaitsUsage
+	record.Date = r.grantDate
+	record.Exclusive = r.exclusion.on
+	record.Disconnected = r.exclusion.disconnected
+	if r.group != nil && r.state == stateHeld {
+		record.Group = r.group.name
+		record.Arrival = r.arrival
+	}
+	for i, p := range l.Permits {
+		stored := permitsRecord{
+			Semaphore: p.Semaphore,
+			Requested: p.Requested,
+			Weight:    p.Weight,
+			Slots:     p.Slots,
+			SlotNames: p.SlotNames,
+			Cost:      p.Cost,
+			Share:     p.Share,
+			Note:      p.Note,
+			Unpaid:    p.Unpaid,
+		}
+		if r.cooling != nil {
+			stored.Cooling = r.cooling[i]
+		}
+		permits = append(permits, stored)
+	}
+	record.Share = permits[0].Share
+	permits[0].Share = ""
+	record.Permits = permits
+}

@@ -1,0 +1,97 @@
+package semaphore
+
+import (
+	"time"
+
+	"github.com/tidwall/btree"
+)
+
+// This file tells waiters when the cause of their wait has changed, and decides no grant. Say the first waiter of a
+// full semaphore has heard "paused", and an operator resumes the semaphore. The waiter's position stays the same, so
+// wait_position.go sends nothing.
+//
+// Nearly any change can alter a cause, and so can time alone. So all queues are polled every two seconds, and a waiter
+// gets a message only if its cause differs from the one that it heard last. A check goes in slices of itemsPerSlice
+// waiters, with a pause after each, so that grants go on in between. Announcing each change instead would need a
+// call next to nearly every markPending, and an alarm for each waiter would wake the leader constantly.
+
+const (
+	// causeCheckInterval is the time from the end of one check to the start of the next.
+	causeCheckInterval = 2 * time.Second
+	// causeSlicePause bounds the work to 25,000 waiters a second. It is longer than the pause of other background work
+	// (slicePause), because the checks go on for as long as anybody waits.
+	causeSlicePause = 10 * time.Millisecond
+)
+
+// cause is the part of an Obstacle that stays the same while a request waits for the same thing.
+type cause struct{ name, semaphore, budget string }
+
+func causeOf(o Obstacle) cause { return cause{name: o.Cause, semaphore: o.Semaphore, budget: o.Budget} }
+
+// causeCheck is the recurring pass over all queues. It takes itemsPerSlice waiters at a time.
+type causeCheck struct {
+	// queued has the semaphores that have waiters, by name.
+	queued btree.Map[string, *semaphore]
+	// at is when the next slice is due. It is Never while nobody waits.
+	at time.Duration
+	// nextSemaphore and nextWaiter are where the pass goes on. nextSemaphore is "" between two passes.
+	nextSemaphore string
+	nextWaiter    entry
+}
+
+// startCauseChecks includes a new queue in the checks.
+func (s *State) startCauseChecks(sem *semaphore) {
+	s.causes.queued.Set(sem.name, sem)
+	s.causes.at = min(s.causes.at, s.now+causeCheckInterval)
+}
+
+// stopCauseChecks takes an empty queue out of the checks.
+func (s *State) stopCauseChecks(sem *semaphore) {
+	s.causes.queued.Delete(sem.name)
+	if s.causes.queued.Len() == 0 {
+		s.causes = causeCheck{at: Never}
+	}
+}
+
+// checkDueCauses checks the next slice, if that is due. Call it after all alarms that are due. Otherwise a queue whose
+// budget has just refilled would be found without a cause, in the instant before its next grant.
+func (s *State) checkDueCauses() {
+	check := &s.causes
+	if check.at > s.now {
+		return
+	}
+	firstSemaphore, firstWaiter := check.nextSemaphore, check.nextWaiter
+	check.nextSemaphore, check.nextWaiter = "", entry{}
+	check.at = s.now + causeCheckInterval
+	left := itemsPerSlice
+	// take counts one more waiter for this slice. If the slice is full, it saves e as the start of the next slice.
+	take := func(sem *semaphore, e entry) bool {
+		if left == 0 {
+			check.nextSemaphore, check.nextWaiter = sem.name, e
+			check.at = s.now + causeSlicePause
+			return false
+		}
+		left--
+		return true
+	}
+	check.queued.Ascend(firstSemaphore, func(name string, sem *semaphore) bool {
+		if sem.queue.present.Len() == 0 {
+			// No caller is listening here. The queue counts as one waiter, since there may be any number like it.
+			return take(sem, queueStart)
+		}
+		from := queueStart
+		if name == firstSemaphore {
+			from = firstWaiter
+		}
+		sem.queue.present.Ascend(from, func(e entry) bool {
+			if !take(sem, e) {
+				return false
+			}
+			if e.r.hasCaller() && e.r.blockedAt() == sem && causeOf(s.obstacle(sem, e.r)) != e.r.waiter.lastCause {
+				s.emitPosition(e.r)
+			}
+			return true
+		})
+		return check.nextSemaphore == ""
+	})
+}
