@@ -23,4 +23,17 @@
 // When a leader fails, each replica resends its unanswered commands to the next one. The invariants are stated at the
 // type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, LIVENESS.md why it makes progress,
 // and RATIONALE.md the rejected alternatives.
+//
+// # Files
+//
+// engine.go has Engine, and api.go the types of its calls. request.go follows one acquire, and lease.go renews and
+// releases. follow.go and wire.go connect a follower to the leader. The prefix of most other files is their topic:
+//
+//	leader     the leader's loop, and what it does at the start of a reign
+//	clients    a server's side of the exchange: resending, renewing, the leader's clock and overload
+//	operator   what operators read and change
+//	history    the lease history
+//	secret     the signatures of lease strings and places
+//	failover   tests of a change of leader
+//	ownership  the model of callers that compete for one lease
 package engine

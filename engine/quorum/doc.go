@@ -9,19 +9,18 @@
 //
 // # Files
 //
-//   - quorum.go has Replica. node.go defines what a node must do, and node_memory.go is the simplest such node.
-//   - reign.go makes and commits batches, and reign_history.go keeps the latest ones. link.go sends them to one node,
-//     and link_status.go has that node's status. link_oversized.go gets a node past a batch that is too large for its
-//     link.
-//   - election.go carries out an election, whose decisions are pure functions in internal/election.
-//     election_failover.go, election_fastpath.go and election_slow.go delay an election or start it early.
-//   - loss_report.go and loss.go recover from data loss. loss_skip_pause.go skips the recovery pause, or begins it
-//     late.
-//   - checksum.go detects a damaged state, and checksum_scrub.go looks for one in the background.
-//   - label.go marks which cluster a node belongs to, and format.go upgrades its storage format.
-//   - move.go, move_guards.go, move_rename.go and restore.go change a cluster that is out of service, with the calls in
-//     offline.go. move_at_start.go decides whether a starting server must move the cluster first.
-//   - backup.go writes and reads backup files.
+// quorum.go has Replica. The prefix of most other files is their topic, and a test stands beside its source:
+//
+//	node      what a node must do, and the simplest such node
+//	reign     how the leader makes and commits batches, and keeps the latest ones
+//	link      how batches reach one node, and that node's status
+//	election  when an election begins and how it runs; its decisions are pure functions in internal/election
+//	loss      the recovery from data loss, and when its pause is skipped
+//	checksum  how a damaged state is found
+//	move      moving or renaming a cluster, also when a server starts
+//
+// label.go marks which cluster a node belongs to, and format.go upgrades its storage format. backup.go and restore.go
+// handle backups. offline.go has the calls with which a move or a restore changes a cluster that is out of service.
 //
 // # Tests
 //
