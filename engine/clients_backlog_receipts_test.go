@@ -187,7 +187,7 @@ type answerLog struct {
 }
 
 func addAnswerLog(l *leader) *answerLog {
-	log := &answerLog{peer: peer{replica: "b", disconnect: func() {}}}
+	log := &answerLog{peer: peer{serverID: "b", disconnect: func() {}}}
 	log.send = func(answers []answer) {
 		log.mu.Lock()
 		defer log.mu.Unlock()

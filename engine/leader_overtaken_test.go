@@ -91,7 +91,7 @@ func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) 
 			time.Sleep(time.Second)
 			return a, nil
 		})
-		follower := &peer{replica: "b", send: func([]answer) {}, disconnect: func() {}}
+		follower := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
 		leaderOf(e).addPeer(follower)
 		request := onePermit("db", time.Minute)
 		request.ID = newID()
@@ -135,7 +135,7 @@ func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T)
 		time.Sleep(request.TTL / 2) // The last scheduled renewal passes.
 		// Have the leader report the break to a peer that drops all answers, and not to the holder's replica.
 		l := leaderOf(e)
-		deaf := &peer{replica: "deaf", send: func([]answer) {}, disconnect: func() {}}
+		deaf := &peer{serverID: "deaf", send: func([]answer) {}, disconnect: func() {}}
 		l.addPeer(deaf)
 		l.push(inboxItem{step: func(time.Duration) { l.renewers[lease.ID] = deaf }})
 		testenv.NoError(t, errorOf(e.BreakIf(t.Context(), "db", lease.ID, "", unguarded)))

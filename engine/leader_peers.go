@@ -4,7 +4,7 @@ import "time"
 
 // peer is a replica whose clients the leader serves. The leader's own replica is a peer, too.
 type peer struct {
-	replica      string         // replica is the peer's name, or "" for the leader's own replica.
+	serverID     string         // serverID is the peer's name, or "" for the leader's own replica.
 	send         func([]answer) // send passes answers to the peer. It never blocks.
 	disconnect   func()         // disconnect ends the peer's connection.
 	newestFormat int            // newestFormat is the newest format that the peer's release knows. leader.mu guards it.
@@ -16,7 +16,7 @@ func (l *leader) addPeer(p *peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for q := range l.peers {
-		if q.replica == p.replica {
+		if q.serverID == p.serverID {
 			delete(l.peers, q)
 			q.disconnect()
 		}

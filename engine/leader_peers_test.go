@@ -26,7 +26,7 @@ func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
 		var cut atomic.Bool
-		old := &peer{replica: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
+		old := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
 		leaderOf(e).addPeer(old)
 		late := onePermit("db", noWait)
 		late.ID = newID()
@@ -48,7 +48,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 		const limit = 200
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: limit}, Condition{}, "")))
-		follower := &peer{replica: "b", send: func([]answer) {}, disconnect: func() {}}
+		follower := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
 		leaderOf(e).addPeer(follower)
 		ask := func(permits int) {
 			a := onePermit("db", time.Minute)

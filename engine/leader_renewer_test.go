@@ -28,7 +28,7 @@ func newKeptLease(t *testing.T) *keptLease {
 	nodes, cfg := newMemoryNodes(3), Config{Now: newTestClock()}
 	k.leader = k.network.start(t, "leader", nodes, cfg)
 	follower := k.network.start(t, "follower", nodes, cfg)
-	k.bystander = &peer{replica: "bystander", send: func(answers []answer) {
+	k.bystander = &peer{serverID: "bystander", send: func(answers []answer) {
 		if slices.ContainsFunc(answers, func(a answer) bool { return a.Lost != nil }) {
 			k.bystanderNotified.Store(true)
 		}

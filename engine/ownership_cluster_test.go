@@ -242,7 +242,7 @@ func (s *modelServer) relink() {
 	if s.peer != nil {
 		m.leader.removePeer(s.peer)
 	}
-	p := &peer{replica: s.name, disconnect: func() {}}
+	p := &peer{serverID: s.name, disconnect: func() {}}
 	p.send = func(answers []answer) {
 		for _, a := range answers {
 			m.checkAnswer(s.labels[a.N], a)

@@ -87,7 +87,7 @@ func (l *leader) outdatedPeers() (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for p := range l.peers {
-		if p.replica != "" && p.newestFormat < quorum.NewestFormat() {
+		if p.serverID != "" && p.newestFormat < quorum.NewestFormat() {
 			n++
 		}
 	}

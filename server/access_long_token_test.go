@@ -42,7 +42,7 @@ func longEntry(token string, names []string) string {
 func TestATokenWithManyNamesWorksAtAFollowerAsAtTheLeader(t *testing.T) {
 	t.Parallel()
 	long, longest := longNames(64), longNames(semaphore.NameMax)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2,
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2,
 		withTokens(t, apitest.OpsEntry+longEntry("long", long)+longEntry("longest", longest))))
 	// This signed token just fits into 8 KiB, so its forwarded form does not.
 	signedNames := longNames(56)
@@ -55,7 +55,7 @@ func TestATokenWithManyNamesWorksAtAFollowerAsAtTheLeader(t *testing.T) {
 
 	for token, own := range names {
 		others[0].ExpectStatus(201, "PUT", apitest.PathOfName(own), "limit=1", token)
-		for _, s := range []*servertest.Replica{leader, others[0]} {
+		for _, s := range []*servertest.Instance{leader, others[0]} {
 			assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/semaphores", "", token), own)
 			for _, name := range names {
 				if name != own {
@@ -68,7 +68,7 @@ func TestATokenWithManyNamesWorksAtAFollowerAsAtTheLeader(t *testing.T) {
 
 func TestALongTokenGetsNoOtherNamesFromTheLeadersTokensFile(t *testing.T) {
 	t.Parallel()
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2,
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2,
 		withTokens(t, longEntry("long", longNames(64)))))
 	testenv.NoError(t, leader.Config.Tokens.Replace([]byte(longEntry("long", []string{"*"}))))
 

@@ -141,12 +141,12 @@ func TestOnlyAnOperatorOfAllItsSemaphoresMakesALeaseEndless(t *testing.T) {
 	const operator = "Authorization: Bearer operator-token"
 	entry := "- {name: operator, sha256: " + apitest.HashOf("operator-token") +
 		", scopes: [operate], semaphores: [db, team/*]}\n"
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2,
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2,
 		withTokens(t, apitest.OpsEntry+apitest.TeamEntry+apitest.CIEntry+entry)))
 	for _, name := range []string{"db", "team/a"} {
 		leader.ExpectStatus(201, "PUT", apitest.PathOfName(name), "limit=1", apitest.Ops)
 	}
-	for _, s := range []*servertest.Replica{leader, others[0]} {
+	for _, s := range []*servertest.Instance{leader, others[0]} {
 		for _, ttl := range []string{"0", engine.Never.String()} {
 			lease := strings.TrimSpace(s.ExpectStatus(200, "POST", "/v1/acquire",
 				`{"permits":{"db":1,"team/a":1},"ttl":"1h"}`, apitest.Ops, apitest.AsText))

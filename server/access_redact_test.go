@@ -66,7 +66,7 @@ func leakingPolicy() string {
 
 // plantMarkers fills the semaphores whose names begin with prefix: with definitions, leases, events and a waiter on w.
 // In its requests, side replaces SIDE, note replaces NOTE, and the other capitals stand for names.
-func plantMarkers(s *servertest.Replica, w *apitest.Channel, side, prefix, note string) {
+func plantMarkers(s *servertest.Instance, w *apitest.Channel, side, prefix, note string) {
 	fillIn := strings.NewReplacer(
 		"SIDE", side,
 		"NOTE", note,
@@ -117,7 +117,7 @@ func plantMarkers(s *servertest.Replica, w *apitest.Channel, side, prefix, note 
 }
 
 // markedScene plants markers in team/* and in foreign semaphores, and adds a lease and a waiter that span both sides.
-func markedScene(s *servertest.Replica) {
+func markedScene(s *servertest.Instance) {
 	s.ExpectStatus(201, "PUT", "/v1/policies/tattler", leakingPolicy(), ops)
 	w := s.Open(ops)
 	sides := map[string]struct{ prefix, note string }{
@@ -172,7 +172,7 @@ func takes(route, query string) bool {
 
 // readEverything returns the answers of all routes and topics by request, for each name of the scene. The names that a
 // request has itself are taken out of its answer.
-func readEverything(s *servertest.Replica, token string) map[string]string {
+func readEverything(s *servertest.Instance, token string) map[string]string {
 	answers := map[string]string{}
 	names := []string{
 		"team/db", "team/tenants", "team/jobs-*", "team/jobs-one",

@@ -73,7 +73,7 @@ var ends = map[string]tokenEnd{
 }
 
 // eventStream opens the stream of events, and returns a function that waits for its end.
-func eventStream(s *servertest.Replica, header string) func() {
+func eventStream(s *servertest.Instance, header string) func() {
 	r, _ := http.NewRequestWithContext(s.T.Context(), "GET", s.URL+"/v1/events", nil)
 	name, value, _ := strings.Cut(header, ": ")
 	r.Header = http.Header{"Accept": {"text/event-stream"}, name: {value}}
@@ -106,7 +106,7 @@ var (
 )
 
 // guardedRoutes yields the method and the path of each route that needs a token, with db for every name.
-func guardedRoutes(s *servertest.Replica) iter.Seq2[string, string] {
+func guardedRoutes(s *servertest.Instance) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, route := range s.Routes() {
 			path := pathNames.ReplaceAllString(route.Path, "db")
@@ -118,7 +118,7 @@ func guardedRoutes(s *servertest.Replica) iter.Seq2[string, string] {
 }
 
 // refusesRoutes expects status from each guarded route that has part in its path.
-func refusesRoutes(s *servertest.Replica, status int, part, token string) {
+func refusesRoutes(s *servertest.Instance, status int, part, token string) {
 	for method, path := range guardedRoutes(s) {
 		if strings.Contains(path, part) {
 			s.ExpectStatus(status, method, path, "", token)
@@ -149,7 +149,7 @@ func TestRoutesMessagesAndStreamsEndWithTheirToken(t *testing.T) {
 // check starts count servers. At the last one, the user holds db, waits for it in three ways, and follows the events in
 // two. When the token ends, all of that must end except the lease.
 func (end tokenEnd) check(t *testing.T, count int) {
-	servers := servertest.ServeReplicas(t, count,
+	servers := servertest.ServeCluster(t, count,
 		func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry + apitest.DBEntry)) })
 	s := servers[count-1]
 	token := dba
@@ -350,7 +350,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedAfterItsAuthentication(t *testing
 	s.ExpectStatus(204, "POST", "/v1/secret/rotate", "")
 
 	_, want := s.Authenticate(request, auth.ScopeNone)
-	got := s.Cluster().ServeReplica(httptest.NewRecorder(), request, who)
+	got := s.Cluster().ServeFollower(httptest.NewRecorder(), request, who)
 	if want == nil || got == nil || got.Error() != want.Error() {
 		t.Errorf("the handler answers %v, want the refusal %v", got, want)
 	}

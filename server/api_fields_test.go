@@ -167,14 +167,14 @@ func fieldsForTheLeader(request any) (names []string) {
 // fieldProbe is a cluster whose policy records each request for db, and then denies it, so that no request affects the
 // next.
 type fieldProbe struct {
-	replicas map[string]*servertest.Replica
+	replicas map[string]*servertest.Instance
 	samples  map[string]fieldSample
 	arrived  chan engine.Acquire
 }
 
 func newFieldProbe(t *testing.T) *fieldProbe {
 	arrived := make(chan engine.Acquire, 100)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, func(c *server.Config) {
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, func(c *server.Config) {
 		c.Engine.Weigh = func(a engine.Acquire, _ []engine.Semaphore) (engine.Acquire, error) {
 			arrived <- a
 			return a, &engine.Error{Kind: "denied_by_policy", Detail: "recorded"}
@@ -196,7 +196,7 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 		t.Fatal(err)
 	}
 	return &fieldProbe{
-		replicas: map[string]*servertest.Replica{"the leader": leader, "a follower": others[0]},
+		replicas: map[string]*servertest.Instance{"the leader": leader, "a follower": others[0]},
 		samples:  fieldSamples(place),
 		arrived:  arrived,
 	}

@@ -45,7 +45,7 @@ func operatorRoutes(t *testing.T) (routes []string) {
 }
 
 // prepareRequest gives the cluster what a route needs, and returns a function that sends a valid request to a server.
-func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*servertest.Replica) *httptest.ResponseRecorder {
+func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*servertest.Instance) *httptest.ResponseRecorder {
 	const machine = `{"client_params":{"id":"m1","group":"default"}}`
 	const fleetlock = "fleet-lock-protocol: true"
 	const definition = `{"limit":1,"budgets":{"tokens":{"quota":200,"per":"day"}}}`
@@ -80,7 +80,7 @@ func (p *virtualPair) prepareRequest(t *testing.T, route string) func(*servertes
 	}[route]
 	method, pattern, _ := strings.Cut(route, " ")
 	path := strings.NewReplacer(":name", "db", ":pattern", "t*", ":id", lease.ID).Replace(pattern)
-	return func(to *servertest.Replica) *httptest.ResponseRecorder {
+	return func(to *servertest.Instance) *httptest.ResponseRecorder {
 		return to.DoRequest(method, path, body, ops, fleetlock)
 	}
 }

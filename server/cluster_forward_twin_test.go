@@ -39,7 +39,7 @@ type oddRequest struct {
 var varying = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|_ms":[\d.]+|"replica":"\w+"`)
 
 // sendRaw returns the status, headers and body of the final answer, without what varies.
-func sendRaw(s *servertest.Replica, t *testing.T, method, path string, odd oddRequest) (head, body string) {
+func sendRaw(s *servertest.Instance, t *testing.T, method, path string, odd oddRequest) (head, body string) {
 	t.Helper()
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.URL, "http://"))
 	if err != nil {
@@ -73,7 +73,7 @@ func sendRaw(s *servertest.Replica, t *testing.T, method, path string, odd oddRe
 }
 
 // forwardedRoutes returns a method and a path for each route that a follower may forward, with deletions last.
-func forwardedRoutes(s *servertest.Replica) (routes []string) {
+func forwardedRoutes(s *servertest.Instance) (routes []string) {
 	servedLocally := regexp.MustCompile(`/(acquire|consume|hold|release|renew|ws|replica|tokens)$|/policies`)
 	for _, r := range s.Routes() {
 		if strings.HasPrefix(r.Path, "/v1/") && !servedLocally.MatchString(r.Path) {
@@ -119,8 +119,8 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	allowOrigin := func(c *server.Config) { c.AllowOrigins = []string{"https://app.example"} }
-	leader, _ := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, allowOrigin))
-	_, followers := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, allowOrigin))
+	leader, _ := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, allowOrigin))
+	_, followers := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, allowOrigin))
 	// These answers describe the cluster, so only their heads are the same.
 	ofCluster := regexp.MustCompile(` /v1/(nodes|upgrade|backup|events|overview|history)`)
 	for name, odd := range oddRequests {
@@ -154,7 +154,7 @@ func TestAFollowerAnswersOddRequestsAsTheLeaderDoes(t *testing.T) {
 func TestAFollowerRefusesABodyThatBreaksOffAsTheLeaderDoes(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, followers := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, followers := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	for name, odd := range map[string]oddRequest{
 		"the body is too short": {headers: "Content-Length: 99\n", body: `{"limit"`, halfClose: true},
 		"a chunk is malformed":  {headers: "Transfer-Encoding: chunked\n", body: "1\r\n{\r\nzz\r\n"},

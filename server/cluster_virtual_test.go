@@ -23,9 +23,9 @@ import (
 
 // virtualPair is a cluster of two servers on virtual time, with policies and with the token ops.
 type virtualPair struct {
-	leader, follower *servertest.Replica
+	leader, follower *servertest.Instance
 	// wires connect each server to the three nodes.
-	wires map[*servertest.Replica][]*quorumtest.Wire
+	wires map[*servertest.Instance][]*quorumtest.Wire
 	// refusing makes the servers refuse each other's connections, and muted drops the answers on those connections.
 	refusing, muted atomic.Bool
 	// abstaining makes the nodes answer a candidate without voting for it.
@@ -39,14 +39,17 @@ type virtualPair struct {
 
 func newVirtualPair(t *testing.T) *virtualPair {
 	t.Helper()
-	p := &virtualPair{wires: map[*servertest.Replica][]*quorumtest.Wire{}, listeners: map[string]*testio.PipeListener{}}
+	p := &virtualPair{
+		wires:     map[*servertest.Instance][]*quorumtest.Wire{},
+		listeners: map[string]*testio.PipeListener{},
+	}
 	addresses := []string{"127.0.0.1:7707", "127.0.0.1:7708"}
 	for _, address := range addresses {
 		p.listeners[address] = testio.NewPipeListener(address)
 	}
 	stores := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 	began := time.Now()
-	start := func(l *testio.PipeListener) *servertest.Replica {
+	start := func(l *testio.PipeListener) *servertest.Instance {
 		var wires []*quorumtest.Wire
 		var nodes []engine.Node
 		for _, store := range stores {
@@ -127,7 +130,7 @@ func (c abstainingConn) Promise(ctx context.Context, p quorum.Promise, cluster q
 }
 
 // setFault applies a fault to all calls from one server to the nodes.
-func (p *virtualPair) setFault(s *servertest.Replica, fault quorumtest.Fault) {
+func (p *virtualPair) setFault(s *servertest.Instance, fault quorumtest.Fault) {
 	for _, wire := range p.wires[s] {
 		wire.Set(fault)
 	}
@@ -167,7 +170,7 @@ func (p *virtualPair) stallNodes() {
 func (p *virtualPair) stopLeader() { beginShutdown(p.leader) }
 
 // beginShutdown returns once the shutdown of a server on virtual time has got as far as it can without waiting.
-func beginShutdown(s *servertest.Replica) {
+func beginShutdown(s *servertest.Instance) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Shutdown(context.Background()) }()
 	s.T.Cleanup(func() { testenv.NoError(s.T, <-stopped) })

@@ -59,7 +59,7 @@ func TestLeasesAndActsAreLoggedAndSurviveAChangeOfLeader(t *testing.T) {
 	testenv.Long(t)
 	log := &testio.Buffer{}
 	leader, others := servertest.AwaitLeader(t,
-		servertest.ServeReplicas(t, 2, func(c *server.Config) { c.LeaseLog = log.Logger() }))
+		servertest.ServeCluster(t, 2, func(c *server.Config) { c.LeaseLog = log.Logger() }))
 	s := others[0]
 	const definition = `{"slots":["a","b","c"],"share_by":"tenant","budgets":{"tokens":{"rate":"1000/1s"}}}`
 	s.ExpectStatus(201, "PUT", db, definition)
@@ -145,7 +145,7 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		var log testio.Buffer
 		// start starts a server, and also returns its link to the node, which quorumtest.Silence cuts.
-		start := func() (*servertest.Replica, *quorumtest.Wire) {
+		start := func() (*servertest.Instance, *quorumtest.Wire) {
 			wire := quorumtest.NewWire(node)
 			l := servertest.ListenOnPipe()
 			s := servertest.ServeAt(t, l, l.Dial, []engine.Node{wire}, func(c *server.Config) {

@@ -29,13 +29,13 @@ import (
 
 // holderKinds are the two ways to tie a lease to a connection. Each takes the only permit of db, with a TTL of 5
 // minutes.
-var holderKinds = map[string]func(*servertest.Replica){
-	"channel": func(s *servertest.Replica) {
+var holderKinds = map[string]func(*servertest.Instance){
+	"channel": func(s *servertest.Instance) {
 		w := s.Open()
 		w.Send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"5m"}`)
 		w.Expect("granted")
 	},
-	"stream": func(s *servertest.Replica) { s.OpenHoldStream("limit=1&ttl=5m").Expect("granted") },
+	"stream": func(s *servertest.Instance) { s.OpenHoldStream("limit=1&ttl=5m").Expect("granted") },
 }
 
 // transports names whether a test uses TLS.
@@ -43,7 +43,7 @@ var transports = map[string]bool{"TCP": false, "TLS": true}
 
 // serveOver is servertest.ServeAt on a node in memory. With TLS, the test's clients do the handshake as part of their
 // dial.
-func serveOver(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Replica {
+func serveOver(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Instance {
 	t.Helper()
 	start := time.Now()
 	s := servertest.ServeAt(t, l, dial, []engine.Node{quorum.NewMemory("memory")}, func(c *server.Config) {
@@ -60,7 +60,7 @@ func serveOver(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc
 }
 
 // serveEmbedded is like serveOver, but another http.Server accepts the connections and calls ServeHTTP.
-func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Replica {
+func serveEmbedded(t *testing.T, overTLS bool, l net.Listener, dial apitest.DialFunc) *servertest.Instance {
 	t.Helper()
 	s := servertest.Serve(t)
 	s.URL = "http://" + l.Addr().String()

@@ -93,7 +93,7 @@ type treatment struct {
 }
 
 // treats declares a paused semaphore, and sees what becomes of a request in its queue and at its grant.
-func treats(s *servertest.Replica, name string, d engine.Definition, a engine.Acquire, permits int) treatment {
+func treats(s *servertest.Instance, name string, d engine.Definition, a engine.Acquire, permits int) treatment {
 	s.T.Helper()
 	put := func(paused bool) {
 		d.Paused = paused
@@ -153,7 +153,7 @@ func (now treatment) change(then treatment) string {
 }
 
 // shadowed waits for the entry of a shadow about a semaphore.
-func shadowed(s *servertest.Replica, policy, name string) policies.Decision {
+func shadowed(s *servertest.Instance, policy, name string) policies.Decision {
 	s.T.Helper()
 	return testenv.Await(s.T, "the shadow is logged", func() ([]policies.Decision, bool) {
 		var log api.List[policies.Decision]
@@ -242,7 +242,7 @@ func TestAShadowPredictsThatAllFreeWouldBeRefused(t *testing.T) {
 func TestEachShadowHasItsOwnCountsWhichSayWhenTheyBegan(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	servers := servertest.ServeReplicas(t, 2, servertest.WithPolicies(t))
+	servers := servertest.ServeCluster(t, 2, servertest.WithPolicies(t))
 	s := servers[0]
 	const shadow = `{"limit":%d,"shadow":{"name":"builtin:size","config":"rows 1","timeout":"500ms"}}`
 	s.ExpectStatus(201, "PUT", "/v1/templates/jobs-*", fmt.Sprintf(shadow, 100))

@@ -28,7 +28,7 @@ import (
 func TestAFreezeThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	const template = "/v1/templates/d*"
 	s.ExpectStatus(201, "PUT", template, "limit=1")
@@ -52,7 +52,7 @@ const (
 )
 
 // declareNumbered declares the semaphores d0000, d0001 and so on, and leaves nothing in the audit log.
-func declareNumbered(s *servertest.Replica, count int) {
+func declareNumbered(s *servertest.Instance, count int) {
 	s.T.Helper()
 	for i := range count {
 		name := fmt.Sprintf("d%04d", i)
@@ -64,7 +64,7 @@ func declareNumbered(s *servertest.Replica, count int) {
 }
 
 // serveFarFromItsNode starts a server on virtual time that has the template d*, and whose node is 20 ms away.
-func serveFarFromItsNode(t *testing.T) *servertest.Replica {
+func serveFarFromItsNode(t *testing.T) *servertest.Instance {
 	t.Helper()
 	wire := quorumtest.NewWire(quorum.NewMemory("memory"))
 	s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Engine.Nodes = []engine.Node{wire} })
@@ -165,7 +165,7 @@ func TestAFreezeLeavesEarlierActsInTheAuditLog(t *testing.T) {
 }
 
 // streamDuring returns what the stream of events sends after an id, until do has returned. It needs virtual time.
-func streamDuring(s *servertest.Replica, after string, do func()) string {
+func streamDuring(s *servertest.Instance, after string, do func()) string {
 	ctx, stop := context.WithCancel(s.T.Context())
 	r := httptest.NewRequestWithContext(ctx, "GET", "/v1/events", nil)
 	r.Host = "localhost"

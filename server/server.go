@@ -177,8 +177,8 @@ func New(cfg Config) (*Server, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, requestsDefault)
-	hasReplicas := cfg.Advertise != ""
-	cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, admission.StateBytes(cfg.MemoryLimit, hasReplicas))
+	hasPeers := cfg.Advertise != ""
+	cfg.Engine.MaxBytes = cmp.Or(cfg.Engine.MaxBytes, admission.StateBytes(cfg.MemoryLimit, hasPeers))
 	origins, err := readOrigins(cfg.AllowOrigins)
 	if err != nil {
 		return nil, err
@@ -280,7 +280,7 @@ func (s *Server) buildPartsOnEngine() {
 		Buffers:        &s.buffers,
 		TrustedProxies: s.trustedProxies,
 		Version:        s.cfg.Version,
-		ReplicaID:      s.events.ReplicaID(),
+		ServerID:       s.events.ServerID(),
 		Draining:       s.draining,
 	})
 	s.operator = operator.New(s.ctx, operator.Config{

@@ -17,7 +17,7 @@ import (
 // left.
 func TestBudgetsSharesTemplatesAndSlotsSurviveAChangeOfLeader(t *testing.T) {
 	t.Parallel()
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	const at = "/v1/semaphores/"
 	s.ExpectStatus(201, "PUT", at+"llm",

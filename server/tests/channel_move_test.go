@@ -25,13 +25,13 @@ func TestAGrantThatAMoveLeavesUnansweredIsNotStranded(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		began := time.Now()
 		now := func() time.Duration { return time.Since(began) + time.Second }
-		serveOn := func(node engine.Node) *servertest.Replica {
+		serveOn := func(node engine.Node) *servertest.Instance {
 			l := servertest.ListenOnPipe()
 			return servertest.ServeAt(t, l, l.Dial, []engine.Node{node}, func(c *server.Config) { c.Engine.Now = now })
 		}
 		oldNode, newNode := quorum.NewMemory("old"), quorum.NewMemory("new")
 		wire := quorumtest.NewWire(oldNode)
-		var behindBalancer atomic.Pointer[servertest.Replica]
+		var behindBalancer atomic.Pointer[servertest.Instance]
 		behindBalancer.Store(serveOn(wire))
 		dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 			return behindBalancer.Load().DialContext(ctx, network, address)

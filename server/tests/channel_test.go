@@ -358,7 +358,7 @@ func TestAReleaseIsAnsweredWhereTheLeaderCannotBeReached(t *testing.T) {
 		served.Go(func() { _ = s.Serve(l) })
 		time.Sleep(time.Second)
 
-		follower := &servertest.Replica{Server: s, T: t, URL: "http://127.0.0.1:7707", DialContext: l.Dial}
+		follower := &servertest.Instance{Server: s, T: t, URL: "http://127.0.0.1:7707", DialContext: l.Dial}
 		w := follower.Open()
 		w.Send(`{"type":"release","ref":"1","lease":%q}`, lease)
 		assert.HasFields(t, w.Expect("refused"), message{"kind": api.KindNoLeader})

@@ -35,7 +35,7 @@ func TestOnlyAChangeThatHasWaitedForALeaderIsRefusedAfterAHalfClose(t *testing.T
 			// The follower's next dial waits for the test, and is then refused, as by a leader that has stopped.
 			var refuseNext atomic.Bool
 			sent := make(chan struct{})
-			leader, followers := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, func(c *server.Config) {
+			leader, followers := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, func(c *server.Config) {
 				c.DialReplica = func(ctx context.Context, network, address string) (net.Conn, error) {
 					if refuseNext.Swap(false) {
 						<-sent

@@ -23,10 +23,10 @@ import (
 func TestEveryReplicaAnswersEverything(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 3))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 3))
 	a, b := others[0], others[1]
 	a.ExpectStatus(201, "PUT", "/v1/semaphores/team%2Fdb", `{"limit":2}`)
-	for _, s := range []*servertest.Replica{leader, a, b} {
+	for _, s := range []*servertest.Instance{leader, a, b} {
 		text := s.ExpectStatus(200, "GET", "/v1/semaphores/team%2Fdb?x=a%20b", "")
 		assert.Contains(t, text, `"name":"team/db"`)
 		for _, path := range []string{"/v1/nodes", "/v1/events", "/v1/leases", "/v1/history?semaphore=team%2Fdb"} {
@@ -52,7 +52,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	// A client cannot pass for a replica, with a forged signature or without one.
 	leader.ExpectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30")
 	a.ExpectStatus(403, "GET", cluster.Path, "")
-	for _, s := range []*servertest.Replica{leader, a} {
+	for _, s := range []*servertest.Instance{leader, a} {
 		s.ExpectStatus(403, "PUT", cluster.Path+"?flag=--tokens", "")
 		s.ExpectStatus(403, "POST", cluster.Path, `{"names":["db"],"digests":[0]}`)
 	}
@@ -61,7 +61,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 func TestAClientNoticesNothingWhenTheLeaderStops(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 3))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 3))
 	w := others[0].Open()
 	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","limit":1,"ttl":"3s"}`)
 	lease := w.Expect("granted")["lease"]
@@ -90,7 +90,7 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	own := servertest.SelfSigned()
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, func(c *server.Config) {
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, func(c *server.Config) {
 		c.TLS = &tls.Config{Certificates: []tls.Certificate{own}}
 	}))
 	others[0].ExpectStatus(201, "PUT", db, "limit=1")
@@ -114,7 +114,7 @@ func TestReplicasReachEachOtherOverTLS(t *testing.T) {
 func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	_, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	_, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	s.ExpectStatus(201, "PUT", db, "limit=1")
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
@@ -145,7 +145,7 @@ func TestEventsAreStreamedFromTheLeader(t *testing.T) {
 func TestAFollowerTellsAWaiterThatAnotherTenantHasPassedIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	leader.ExpectStatus(201, "PUT", db, `{"limit":1,"share_by":"tenant","paused":true}`)
 	w := others[0].Open()
 	w.Expect("welcome")

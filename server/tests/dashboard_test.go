@@ -52,7 +52,7 @@ const scrapeInterval = 15 * time.Second
 // incident is a cluster of two servers and three nodes, and the record of its metrics.
 type incident struct {
 	began   time.Time
-	servers []*servertest.Replica
+	servers []*servertest.Instance
 	nodes   []*quorumtest.Wire
 	stores  []*quorum.Memory
 	// samples is in the OpenMetrics format.

@@ -51,7 +51,7 @@ func (n *signatures) configure(c *server.Config) {
 }
 
 // occupyTurns keeps all turns of s in use until release is called. It resets the count.
-func (n *signatures) occupyTurns(t *testing.T, s *servertest.Replica) (release func()) {
+func (n *signatures) occupyTurns(t *testing.T, s *servertest.Instance) (release func()) {
 	n.Store(0)
 	n.resume = make(chan struct{})
 	release = sync.OnceFunc(func() { close(n.resume) })
@@ -75,7 +75,7 @@ func clientHello(t *testing.T, config *tls.Config) []byte {
 	return hello[:size]
 }
 
-func connectBelowTLS(t *testing.T, s *servertest.Replica) net.Conn {
+func connectBelowTLS(t *testing.T, s *servertest.Instance) net.Conn {
 	dial := s.DialContext
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
@@ -88,14 +88,14 @@ func connectBelowTLS(t *testing.T, s *servertest.Replica) net.Conn {
 	return conn
 }
 
-func connectAndSend(t *testing.T, s *servertest.Replica, message []byte) net.Conn {
+func connectAndSend(t *testing.T, s *servertest.Instance, message []byte) net.Conn {
 	conn := connectBelowTLS(t, s)
 	_, err := conn.Write(message)
 	testenv.NoError(t, err)
 	return conn
 }
 
-func openTLSChannel(t *testing.T, s *servertest.Replica) *apitest.Channel {
+func openTLSChannel(t *testing.T, s *servertest.Instance) *apitest.Channel {
 	overTLS := func(context.Context, string, string) (net.Conn, error) {
 		return tls.Client(connectBelowTLS(t, s), &tls.Config{InsecureSkipVerify: true}), nil
 	}
@@ -179,7 +179,7 @@ func TestServersDoNotQueueBehindTheHandshakesOfClients(t *testing.T) {
 	testenv.Long(t)
 	useOneThread(t)
 	var signed signatures
-	leader := servertest.ServeReplicas(t, 1, signed.configure)[0]
+	leader := servertest.ServeCluster(t, 1, signed.configure)[0]
 	signed.occupyTurns(t, leader)
 
 	follower := servertest.ServeOn(t, leader.Config.Engine.Nodes, signed.configure)

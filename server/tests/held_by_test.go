@@ -19,7 +19,7 @@ import (
 // servertest.WithUsers adds two tokens, whose headers are ops and ci. ops may do everything, and ci may only lease.
 
 // onlyLease returns the one item in the list of db's leases.
-func onlyLease(s *servertest.Replica, headers ...string) message {
+func onlyLease(s *servertest.Instance, headers ...string) message {
 	s.T.Helper()
 	var list struct{ Items []message }
 	assert.MustUnmarshal(s.T, s.ExpectStatus(200, "GET", db+"/leases", "", headers...), &list)
@@ -30,7 +30,7 @@ func onlyLease(s *servertest.Replica, headers ...string) message {
 }
 
 // refusalsOfEachWay asks for db, which must be full, over REST, hold streams and the lease channel.
-func refusalsOfEachWay(s *servertest.Replica, token string) map[string]message {
+func refusalsOfEachWay(s *servertest.Instance, token string) map[string]message {
 	s.T.Helper()
 	var rest, hold message
 	assert.MustUnmarshal(s.T, s.ExpectStatus(423, "POST", db+"/acquire", "wait=0", token), &rest)
@@ -43,7 +43,7 @@ func refusalsOfEachWay(s *servertest.Replica, token string) map[string]message {
 
 func TestARefusalNamesTheHolderOnlyToReadersAtAFollowerAndAfterAFailover(t *testing.T) {
 	t.Parallel()
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2, servertest.WithUsers(t)))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2, servertest.WithUsers(t)))
 	s := others[0]
 	leader.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1", ops)
 	s.ExpectStatus(200, "POST", db+"/acquire", "ttl=10m&holder=nightly", ci)

@@ -22,7 +22,7 @@ func TestRelativeChangesOfOneUserAreAllAppliedAndAudited(t *testing.T) {
 	t.Parallel()
 	const changes = 40
 	for _, path := range []string{db, "/v1/templates/t*"} {
-		servers := servertest.ServeReplicas(t, 2)
+		servers := servertest.ServeCluster(t, 2)
 		servers[0].ExpectStatus(201, "PUT", path, "limit=1")
 
 		var callers sync.WaitGroup

@@ -19,7 +19,7 @@ import (
 // A request may name the rate of its semaphore. The tests with an older release are in deploy/tests/compat.
 
 // rateServer has the user ci, who has only the scope lease and usually creates db, and the operator ops.
-type rateServer struct{ *servertest.Replica }
+type rateServer struct{ *servertest.Instance }
 
 func onRateServer(t *testing.T, test func(t *testing.T, s rateServer), change ...func(*server.Config)) {
 	t.Parallel()

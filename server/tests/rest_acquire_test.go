@@ -151,7 +151,7 @@ type unwritable struct{ *httptest.ResponseRecorder }
 func (unwritable) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
 // missGrant acquires a permit of db for a client to which the answer cannot be written.
-func missGrant(s *servertest.Replica, query string) {
+func missGrant(s *servertest.Instance, query string) {
 	defer func() { _ = recover() }() // The handler aborts with http.ErrAbortHandler.
 	request := httptest.NewRequest("POST", "http://localhost"+db+"/acquire?"+query, nil)
 	s.ServeHTTP(unwritable{httptest.NewRecorder()}, request)

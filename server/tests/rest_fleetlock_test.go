@@ -65,7 +65,7 @@ func TestOneMachineOfAGroupRebootsAtATime(t *testing.T) {
 }
 
 // expectDropped has s serve a call that the machine "a" has given up.
-func expectDropped(t *testing.T, s *servertest.Replica, call string) {
+func expectDropped(t *testing.T, s *servertest.Instance, call string) {
 	t.Helper()
 	left, leave := context.WithCancel(t.Context())
 	leave()
@@ -82,7 +82,7 @@ func expectDropped(t *testing.T, s *servertest.Replica, call string) {
 
 func TestNoServerServesASteadyStateWhoseClientHasLeft(t *testing.T) {
 	t.Parallel()
-	servers := servertest.ServeReplicas(t, 2)
+	servers := servertest.ServeCluster(t, 2)
 	leader, _ := servertest.AwaitLeader(t, servers)
 	leader.ExpectStatus(200, "POST", "/fleetlock/v1/pre-reboot", machine("a"), fromMachine)
 
@@ -95,7 +95,7 @@ func TestNoServerServesASteadyStateWhoseClientHasLeft(t *testing.T) {
 
 func TestNoServerServesAPreRebootWhoseClientHasLeft(t *testing.T) {
 	t.Parallel()
-	servers := servertest.ServeReplicas(t, 2)
+	servers := servertest.ServeCluster(t, 2)
 	leader, _ := servertest.AwaitLeader(t, servers)
 
 	for _, s := range servers {

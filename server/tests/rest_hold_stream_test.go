@@ -203,7 +203,7 @@ func TestHoldStreamsWithoutAKeyAreRequestsOfTheirOwn(t *testing.T) {
 func TestAfterDrainingALeaseIsRenewedAndReleasedOverREST(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	h := leader.OpenHoldStream("limit=1", "Accept: text/plain")
 	lease := strings.TrimPrefix(h.Line(), "granted ")
 

@@ -28,18 +28,18 @@ type recoveryScene struct {
 	t         *testing.T
 	began     time.Time
 	nodes     []*quorum.Memory
-	wires     map[*servertest.Replica][]*quorumtest.Wire
+	wires     map[*servertest.Instance][]*quorumtest.Wire
 	listeners sync.Map // listeners has the *testio.PipeListener of each server that others can reach, by address.
 	lostA     bool
 
-	leader, follower *servertest.Replica
+	leader, follower *servertest.Instance
 }
 
 // playRecovery starts a leader and a follower, declares db, and then runs play as a parallel test.
 func playRecovery(t *testing.T, play func(*testing.T, *recoveryScene)) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {
-		s := &recoveryScene{t: t, began: time.Now(), wires: map[*servertest.Replica][]*quorumtest.Wire{}}
+		s := &recoveryScene{t: t, began: time.Now(), wires: map[*servertest.Instance][]*quorumtest.Wire{}}
 		s.nodes = []*quorum.Memory{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
 		s.leader = s.start("leader:1")
 		s.follower = s.start("follower:1")
@@ -58,10 +58,10 @@ func (s *recoveryScene) dial(ctx context.Context, network, address string) (net.
 }
 
 // start starts a server, which need not become ready.
-func (s *recoveryScene) start(address string) *servertest.Replica {
+func (s *recoveryScene) start(address string) *servertest.Instance {
 	cfg := server.Config{Advertise: address, DialReplica: s.dial}
 	cfg.Engine.Now = func() time.Duration { return time.Since(s.began) + time.Second }
-	r := &servertest.Replica{T: s.t}
+	r := &servertest.Instance{T: s.t}
 	for _, node := range s.nodes {
 		wire := quorumtest.NewWire(node)
 		s.wires[r] = append(s.wires[r], wire)
@@ -88,7 +88,7 @@ func (s *recoveryScene) start(address string) *servertest.Replica {
 
 // lose has node a die, and restarts b and c from the snapshot left. The frozen servers reach no node from now on, so
 // they cannot bring back the data that they have in memory.
-func (s *recoveryScene) lose(left quorum.Snapshot, frozen ...*servertest.Replica) {
+func (s *recoveryScene) lose(left quorum.Snapshot, frozen ...*servertest.Instance) {
 	s.lostA = true
 	for _, wires := range s.wires {
 		wires[0].Set(quorumtest.Silence)
@@ -114,7 +114,7 @@ func (s *recoveryScene) rotateAfterSnapshot() quorum.Snapshot {
 }
 
 // recoverAt asks r to recover without node a, checks the event of that, and returns the response's warning.
-func (s *recoveryScene) recoverAt(r *servertest.Replica) string {
+func (s *recoveryScene) recoverAt(r *servertest.Instance) string {
 	s.t.Helper()
 	var got api.Nodes
 	assert.MustUnmarshal(s.t, r.ExpectStatus(200, "POST", "/v1/nodes/recover?reason=fire", "without=a"), &got)
@@ -172,7 +172,7 @@ func TestARecoveryWithTheFormerLeadersDataWarnsOfNothing(t *testing.T) {
 		t.Run("at the "+at, func(t *testing.T) {
 			playRecovery(t, func(t *testing.T, s *recoveryScene) {
 				s.lose(s.rotateAfterSnapshot())
-				servers := map[string]*servertest.Replica{"leader": s.leader, "follower": s.follower}
+				servers := map[string]*servertest.Instance{"leader": s.leader, "follower": s.follower}
 				if got := s.recoverAt(servers[at]); got != "" {
 					t.Errorf("got the warning %q, want none", got)
 				}

@@ -85,7 +85,7 @@ func TestEveryPropertyParameterAndOperationIsDescribedInSentences(t *testing.T) 
 
 // sendExample sends the documented example of an operation, which must succeed. Real values replace the placeholders
 // LEASE, NODE and HASH.
-func sendExample(t *testing.T, s *servertest.Replica, doc *openapi3.T, method, path string) {
+func sendExample(t *testing.T, s *servertest.Instance, doc *openapi3.T, method, path string) {
 	t.Helper()
 	op := doc.Paths.Value(path).GetOperation(method)
 	example := op.RequestBody.Value.Content["application/json"].Example

@@ -21,7 +21,7 @@ import (
 func TestARevokedHolderIsToldAndKeepsItsPermitUntilItReleases(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	w := s.Open(apitest.Revocable)
 	assert.Contains(t, fmt.Sprint(w.Expect("welcome")["features"]), "revoke", "budgets")
@@ -163,7 +163,7 @@ func TestPromotingNeedsOperateForAllSemaphoresAndIsLogged(t *testing.T) {
 func TestAPromotionThroughAFollowerSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	lease := s.MustAcquire("db", "limit=1&ttl=1h")
 	backlog, urgent := s.Open(), s.Open()

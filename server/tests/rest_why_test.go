@@ -18,7 +18,7 @@ import (
 
 // waitsForTwo has a request wait for team/gpu, which is free, and db, which is not. It returns its connection and its
 // id.
-func waitsForTwo(t *testing.T, s *servertest.Replica) (w *apitest.Channel, id string) {
+func waitsForTwo(t *testing.T, s *servertest.Instance) (w *apitest.Channel, id string) {
 	t.Helper()
 	s.ExpectStatus(201, "PUT", "/v1/semaphores/team%2Fgpu", "limit=4", ops)
 	s.ExpectStatus(200, "POST", db+"/acquire", "ttl=1h&holder=backup", ops)

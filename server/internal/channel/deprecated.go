@@ -14,7 +14,7 @@ var deprecatedLimits = map[string]int64{
 }
 
 func (hub *Hub) deprecatedWelcome() api.DeprecatedWelcome {
-	return api.DeprecatedWelcome{Replica: hub.replicaID, Limits: deprecatedLimits}
+	return api.DeprecatedWelcome{Replica: hub.serverID, Limits: deprecatedLimits}
 }
 
 // deprecatedCancelledOf describes a request, which may be nil. channel.mu is held.

@@ -32,7 +32,7 @@
 //  3. Announce the message in api.Features and in the comment in api.WelcomeMessage, since an older server answers it
 //     with an error.
 //  4. Add both structs to the line @Success above [Hub.Open], and run "make openapi".
-//  5. Add the message and the feature to web/docs/channel.md. Test it in server/tests, with Replica.Open of servertest.
+//  5. Add the message and the feature to web/docs/channel.md. Test it in server/tests with servertest.Instance.Open.
 package channel
 
 import (
@@ -71,8 +71,8 @@ type Config struct {
 	// Buffers limits each user's memory for large messages.
 	Buffers        *admission.Buffers
 	TrustedProxies httpio.TrustedProxies
-	// Version is the release that the message "welcome" reports, and ReplicaID its deprecated field "replica".
-	Version, ReplicaID string
+	// Version is the release that the message "welcome" reports, and ServerID its deprecated field "replica".
+	Version, ServerID string
 	// Draining ends when the server begins to shut down.
 	Draining context.Context
 }
@@ -93,7 +93,7 @@ type Hub struct {
 	buffers        *admission.Buffers
 	trustedProxies httpio.TrustedProxies
 	version        string
-	replicaID      string
+	serverID       string
 	draining       context.Context
 
 	// work counts the readers, writers, releases and renewals.
@@ -125,7 +125,7 @@ func New(cfg Config) *Hub {
 		buffers:        cfg.Buffers,
 		trustedProxies: cfg.TrustedProxies,
 		version:        cfg.Version,
-		replicaID:      cfg.ReplicaID,
+		serverID:       cfg.ServerID,
 		draining:       cfg.Draining,
 		needsWriter:    make(chan *channel),
 		yield:          runtime.Gosched,

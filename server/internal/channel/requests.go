@@ -247,7 +247,7 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
 	case e.Waiting != nil, e.Renewed != nil, e.Revoked != nil:
 		c.sendLocked(queuedEvent{Event: e, ref: r.ref, leaseID: r.leaseID})
-	case e.Failed != nil && c.needsAnotherReplica(r, e.Failed):
+	case e.Failed != nil && c.needsAnotherServer(r, e.Failed):
 		c.forget(r)
 		c.closeLocked(closeRestart)
 	case e.Lost == rules.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
@@ -258,9 +258,9 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	}
 }
 
-// needsAnotherReplica reports whether a request that has failed with err should close the channel instead of being
+// needsAnotherServer reports whether a request that has failed with err should close the channel instead of being
 // refused. The caller holds mu.
-func (c *channel) needsAnotherReplica(r *channelRequest, err error) bool {
+func (c *channel) needsAnotherServer(r *channelRequest, err error) bool {
 	if r.granted() { // No leader answered a renewal, but another replica may find one.
 		return true
 	}

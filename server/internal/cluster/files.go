@@ -96,7 +96,7 @@ func (m *Member) reportFiles() {
 // NoteUnusableFile takes a follower's report. No client can send one, since its route is never forwarded.
 func (m *Member) NoteUnusableFile(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !IsForwarded(r) {
-		return ErrOnlyForReplicas()
+		return ErrOnlyForServers()
 	}
 	query := r.URL.Query()
 	m.fileReports.add(api.UnusableFile{Server: query.Get("server"), Flag: query.Get("flag")})

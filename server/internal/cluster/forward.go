@@ -30,13 +30,13 @@ import (
 const (
 	// Path is the route that only other replicas may call.
 	Path = "/v1/replica"
-	// replicaMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
+	// linkMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
 	// clients may ask at once.
-	replicaMessageBytesMax = 64 << 20
-	// replicaSilenceTimeout is the timeout of a read or write between replicas. A healthy link is never idle for that
+	linkMessageBytesMax = 64 << 20
+	// linkSilenceTimeout is the timeout of a read or write between replicas. A healthy link is never idle for that
 	// long, because a follower asks for the leader's clock every second.
-	replicaSilenceTimeout = 5 * time.Second
-	replicaDialTimeout    = 3 * time.Second
+	linkSilenceTimeout = 5 * time.Second
+	linkDialTimeout    = 3 * time.Second
 	// forwardIdleTimeout is how long a connection to the leader is kept for the next request. It is short, because a
 	// firewall may silently drop an idle connection, and a request that changes something is not safe to send again.
 	forwardIdleTimeout = 3 * time.Second
@@ -85,7 +85,7 @@ func (m *Member) newProxy(announced string, leader announcement, target *url.URL
 		TLSClientConfig:     leader.client(),
 		MaxIdleConnsPerHost: 100,
 		IdleConnTimeout:     forwardIdleTimeout,
-		DialContext:         m.dialReplica,
+		DialContext:         m.dialServer,
 	}
 	reverse := httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {

@@ -31,12 +31,12 @@ import (
 // other replica opens one WebSocket to that address, over which its engine sends all requests about leases.
 // forward.go passes on the other requests.
 
-// dialReplica connects to another replica. The connection fails soon after the machine at its other end has vanished.
-func (m *Member) dialReplica(ctx context.Context, network, address string) (net.Conn, error) {
+// dialServer connects to another replica. The connection fails soon after the machine at its other end has vanished.
+func (m *Member) dialServer(ctx context.Context, network, address string) (net.Conn, error) {
 	if m.customDial != nil {
 		return m.customDial(ctx, network, address)
 	}
-	dialer := net.Dialer{Timeout: replicaDialTimeout}
+	dialer := net.Dialer{Timeout: linkDialTimeout}
 	c, err := dialer.DialContext(ctx, network, address)
 	if err == nil {
 		admission.LimitSilence(c)
@@ -114,7 +114,7 @@ func fingerprintOf(der []byte) string {
 func (c *linkCertificate) config(forClients *tls.Config) *tls.Config {
 	forClients = forClients.Clone()
 	forClients.NextProtos = []string{"http/1.1"}
-	forReplicas := &tls.Config{
+	forPeers := &tls.Config{
 		Certificates: []tls.Certificate{c.certificate},
 		NextProtos:   forClients.NextProtos,
 		MinVersion:   tls.VersionTLS13,
@@ -122,7 +122,7 @@ func (c *linkCertificate) config(forClients *tls.Config) *tls.Config {
 	admitClient := forClients.GetConfigForClient
 	forClients.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if hello.ServerName == linkName {
-			return forReplicas, nil
+			return forPeers, nil
 		}
 		return admitClient(hello)
 	}
@@ -160,14 +160,14 @@ func (m *Member) Dial(ctx context.Context, announced string) (engine.Conn, error
 	}
 	target.Scheme = map[string]string{"http": "ws", "https": "wss"}[target.Scheme]
 	target.Path = Path
-	ctx, cancel := context.WithTimeout(ctx, replicaDialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, linkDialTimeout)
 	defer cancel()
 	// A frozen leader still accepts TCP connections, and the WebSocket handshake obeys only the deadline of ctx. So a
 	// cancellation of ctx closes the connection. That hook must be removed before the deferred cancel runs.
 	removeCloseHook := func() bool { return true }
 	defer func() { removeCloseHook() }()
 	d := websocket.Dialer{TLSClientConfig: a.client(), NetDial: func(network, address string) (net.Conn, error) {
-		c, err := m.dialReplica(ctx, network, address)
+		c, err := m.dialServer(ctx, network, address)
 		if err == nil {
 			removeCloseHook = context.AfterFunc(ctx, func() { _ = c.Close() })
 		}
@@ -185,10 +185,10 @@ func (m *Member) Dial(ctx context.Context, announced string) (engine.Conn, error
 	return newLink(socket), nil
 }
 
-// ServeReplica is the leader's side of Dial. It serves a follower's WebSocket until that connection ends.
-func (m *Member) ServeReplica(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+// ServeFollower is the leader's side of Dial. It serves a follower's WebSocket until that connection ends.
+func (m *Member) ServeFollower(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if who.For != "GET "+Path {
-		return ErrOnlyForReplicas()
+		return ErrOnlyForServers()
 	}
 	leader, _ := m.engine.Leader()
 	if !leader.Self {
@@ -215,19 +215,19 @@ func (m *Member) ServeReplica(w http.ResponseWriter, r *http.Request, who *auth.
 type link struct{ socket *websocket.Conn }
 
 func newLink(socket *websocket.Conn) link {
-	socket.SetReadLimit(replicaMessageBytesMax)
+	socket.SetReadLimit(linkMessageBytesMax)
 	return link{socket}
 }
 
 func (l link) Send(message []byte) error {
-	if err := l.socket.SetWriteDeadline(time.Now().Add(replicaSilenceTimeout)); err != nil {
+	if err := l.socket.SetWriteDeadline(time.Now().Add(linkSilenceTimeout)); err != nil {
 		return err
 	}
 	return l.socket.WriteMessage(websocket.TextMessage, message)
 }
 
 func (l link) Receive() ([]byte, error) {
-	if err := l.socket.SetReadDeadline(time.Now().Add(replicaSilenceTimeout)); err != nil {
+	if err := l.socket.SetReadDeadline(time.Now().Add(linkSilenceTimeout)); err != nil {
 		return nil, err
 	}
 	_, message, err := l.socket.ReadMessage()

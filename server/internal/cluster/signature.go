@@ -68,8 +68,8 @@ func (m *Member) VerifyForwarded(r *http.Request) (*auth.Principal, error) {
 	return who, nil
 }
 
-// ErrOnlyForReplicas returns the problem for a client that calls Path.
-func ErrOnlyForReplicas() error {
+// ErrOnlyForServers returns the problem for a client that calls Path.
+func ErrOnlyForServers() error {
 	return api.NewProblem(api.KindForbidden,
 		"this is for replicas of the cluster; clients use the paths in /openapi.json")
 }

@@ -102,8 +102,8 @@ func (l *Log) Attach(ctx context.Context, e *engine.Engine) {
 	l.engine = e
 }
 
-// ReplicaID returns the text with which the ids of this process's events begin. It differs for each start of a server.
-func (l *Log) ReplicaID() string { return strings.TrimSuffix(l.prefix, "-") }
+// ServerID returns the text with which the ids of this process's events begin. It differs for each start of a server.
+func (l *Log) ServerID() string { return strings.TrimSuffix(l.prefix, "-") }
 
 // Add adds an event that no operator has caused, such as an election. It is kept only in memory.
 func (l *Log) Add(v api.Event) { l.insert(entry{Event: v}) }

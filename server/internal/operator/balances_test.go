@@ -30,7 +30,7 @@ const plans = `{"share_by":"tenant","share_budgets":{
 	"ops":{}}}`
 
 // readBalances reads all pages of a list, and returns each item as "name left".
-func readBalances(s *servertest.Replica, target string, headers ...string) (items []string) {
+func readBalances(s *servertest.Instance, target string, headers ...string) (items []string) {
 	s.T.Helper()
 	for after := ""; ; {
 		var page operator.BalanceList
@@ -51,7 +51,7 @@ func readBalances(s *servertest.Replica, target string, headers ...string) (item
 func TestEveryBalanceIsListedByNameOrByWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
 	s := others[0]
 	api := apitest.PathOfName("api/eu")
 	s.ExpectStatus(201, "PUT", "/v1/templates/api%2F*", plans)

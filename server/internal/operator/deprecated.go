@@ -26,7 +26,7 @@ func (op *Handlers) withDeprecatedWaiters(waiters api.List[api.WaiterInfo]) any 
 		api.List[api.WaiterInfo]
 		Replica string `json:"replica"`
 		Others  [0]any `json:"others"`
-	}{List: waiters, Replica: op.events.ReplicaID()}
+	}{List: waiters, Replica: op.events.ServerID()}
 }
 
 // withDeprecatedReport extends the answer to a dry run, which had the shape of a policy.

@@ -23,7 +23,7 @@ type HoldStream struct {
 }
 
 // OpenHoldStream opens a hold stream for db. Its client disconnects on Leave, or when the test ends.
-func (s *Replica) OpenHoldStream(parameters string, headers ...string) *HoldStream {
+func (s *Instance) OpenHoldStream(parameters string, headers ...string) *HoldStream {
 	s.T.Helper()
 	ctx, leave := context.WithCancel(s.T.Context())
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, s.URL+apitest.DB+"/hold", strings.NewReader(parameters))

@@ -17,7 +17,7 @@ import (
 )
 
 // DoRequest passes a request to the handler, without a connection. Headers are "Name: value".
-func (s *Replica) DoRequest(method, target, body string, headers ...string) *httptest.ResponseRecorder {
+func (s *Instance) DoRequest(method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	s.T.Helper()
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	r.Host, r.RemoteAddr = "127.0.0.1:7707", "127.0.0.1:50000"
@@ -35,7 +35,7 @@ func (s *Replica) DoRequest(method, target, body string, headers ...string) *htt
 }
 
 // ExpectStatus makes a request, checks the status of its response, and returns the body.
-func (s *Replica) ExpectStatus(status int, method, target, body string, headers ...string) string {
+func (s *Instance) ExpectStatus(status int, method, target, body string, headers ...string) string {
 	s.T.Helper()
 	w := s.DoRequest(method, target, body, headers...)
 	if w.Code != status {
@@ -45,13 +45,13 @@ func (s *Replica) ExpectStatus(status int, method, target, body string, headers 
 }
 
 // MustAcquire acquires a permit at once and returns the lease string.
-func (s *Replica) MustAcquire(name, parameters string) string {
+func (s *Instance) MustAcquire(name, parameters string) string {
 	s.T.Helper()
 	return s.ExpectStatus(200, "POST", "/v1/semaphores/"+name+"/acquire", parameters, "Accept: text/plain")
 }
 
 // Status returns the status of a semaphore.
-func (s *Replica) Status(name string) api.SemaphoreStatus {
+func (s *Instance) Status(name string) api.SemaphoreStatus {
 	s.T.Helper()
 	var found api.Semaphore
 	assert.MustUnmarshal(s.T, s.DoRequest("GET", "/v1/semaphores/"+name, "").Body.String(), &found)
@@ -59,19 +59,19 @@ func (s *Replica) Status(name string) api.SemaphoreStatus {
 }
 
 // Signed requests a signed token with the header issuer, and returns the header that carries the new token.
-func (s *Replica) Signed(issuer, parameters string) string {
+func (s *Instance) Signed(issuer, parameters string) string {
 	return "Authorization: Bearer " + s.ExpectStatus(200, "POST", "/v1/tokens", parameters, issuer, apitest.AsText)
 }
 
 // Revoke revokes a lease of db with the reason "repair".
-func (s *Replica) Revoke(id any) {
+func (s *Instance) Revoke(id any) {
 	s.T.Helper()
 	response := s.ExpectStatus(200, "POST", fmt.Sprintf("%s/leases/%s/revoke", apitest.DB, id), "reason=repair")
 	assert.Contains(s.T, response, `"revoked":true`)
 }
 
 // AwaitWaiting waits until n requests wait for db.
-func (s *Replica) AwaitWaiting(n int) {
+func (s *Instance) AwaitWaiting(n int) {
 	s.T.Helper()
 	testenv.Await(s.T, fmt.Sprint(n, " wait for db"), func() (api.SemaphoreStatus, bool) {
 		status := s.Status("db")
@@ -80,7 +80,7 @@ func (s *Replica) AwaitWaiting(n int) {
 }
 
 // AwaitFree waits until no permit of db is in use.
-func (s *Replica) AwaitFree() {
+func (s *Instance) AwaitFree() {
 	s.T.Helper()
 	testenv.Await(s.T, "db is free", func() (api.SemaphoreStatus, bool) {
 		status := s.Status("db")
@@ -89,7 +89,7 @@ func (s *Replica) AwaitFree() {
 }
 
 // AwaitOK waits until a GET answers 200.
-func (s *Replica) AwaitOK(target string, headers ...string) {
+func (s *Instance) AwaitOK(target string, headers ...string) {
 	s.T.Helper()
 	testenv.Await(s.T, target+" answers 200", func() (string, bool) {
 		w := s.DoRequest("GET", target, "", headers...)
@@ -98,19 +98,19 @@ func (s *Replica) AwaitOK(target string, headers ...string) {
 }
 
 // AwaitText waits until the answer to a GET contains a text. Each answer must be a 200.
-func (s *Replica) AwaitText(text, target string, headers ...string) {
+func (s *Instance) AwaitText(text, target string, headers ...string) {
 	s.T.Helper()
 	testenv.AwaitText(s.T, text, func() string { return s.ExpectStatus(200, "GET", target, "", headers...) })
 }
 
 // Open opens a lease channel, which is closed with the test. Headers are "Name: value".
-func (s *Replica) Open(headers ...string) *apitest.Channel {
+func (s *Instance) Open(headers ...string) *apitest.Channel {
 	s.T.Helper()
 	return apitest.OpenChannel(s.T, s.DialContext, s.URL, headers...)
 }
 
 // Dial opens a connection and sends text over it.
-func (s *Replica) Dial(text string) net.Conn {
+func (s *Instance) Dial(text string) net.Conn {
 	s.T.Helper()
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.URL, "http://"))
 	if err != nil {
@@ -126,7 +126,7 @@ func (s *Replica) Dial(text string) net.Conn {
 
 // FirstLine makes a request over a connection, and reads only the first line of the answer, since a hold stream has no
 // end.
-func (s *Replica) FirstLine(method, path, body string) (status int, line string) {
+func (s *Instance) FirstLine(method, path, body string) (status int, line string) {
 	s.T.Helper()
 	r, err := http.NewRequestWithContext(s.T.Context(), method, s.URL+path, strings.NewReader(body))
 	if err != nil {

@@ -22,8 +22,8 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// Replica is a server of a test, on a port of loopback.
-type Replica struct {
+// Instance is a server of a test, on a port of loopback.
+type Instance struct {
 	*server.Server
 	T   *testing.T
 	URL string
@@ -36,13 +36,13 @@ type Replica struct {
 }
 
 // Serve starts a server on a node in memory. It is stopped with the test.
-func Serve(t *testing.T, change ...func(*server.Config)) *Replica {
+func Serve(t *testing.T, change ...func(*server.Config)) *Instance {
 	t.Helper()
 	return ServeOn(t, []engine.Node{quorum.NewMemory("memory")}, change...)
 }
 
 // ServeOn starts a server on the given nodes, which other replicas may share.
-func ServeOn(t *testing.T, nodes []engine.Node, change ...func(*server.Config)) *Replica {
+func ServeOn(t *testing.T, nodes []engine.Node, change ...func(*server.Config)) *Instance {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -54,7 +54,7 @@ func ServeOn(t *testing.T, nodes []engine.Node, change ...func(*server.Config)) 
 // ServeAt starts a server on a listener, and waits until it is ready. dial reaches that listener, and is nil for TCP.
 func ServeAt(
 	t *testing.T, l net.Listener, dial apitest.DialFunc, nodes []engine.Node, change ...func(*server.Config),
-) *Replica {
+) *Instance {
 	t.Helper()
 	cfg := server.Config{Engine: engine.Config{Nodes: nodes}, Version: "test", LocalOnly: true}
 	if len(nodes) > 1 {
@@ -71,7 +71,7 @@ func ServeAt(
 	if cfg.TLS != nil {
 		scheme = "https://"
 	}
-	s := &Replica{Server: started, T: t, URL: scheme + l.Addr().String(), Config: cfg, DialContext: dial}
+	s := &Instance{Server: started, T: t, URL: scheme + l.Addr().String(), Config: cfg, DialContext: dial}
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(l) }()
 	t.Cleanup(func() {
@@ -95,7 +95,7 @@ func ServeAt(
 }
 
 // Shutdown stops the server before the test ends.
-func (s *Replica) Shutdown(ctx context.Context) error {
+func (s *Instance) Shutdown(ctx context.Context) error {
 	s.stopped.Store(true)
 	return s.Server.Shutdown(ctx)
 }
@@ -104,7 +104,7 @@ func (s *Replica) Shutdown(ctx context.Context) error {
 func ListenOnPipe() *testio.PipeListener { return testio.NewPipeListener("127.0.0.1:7707") }
 
 // ServeOnVirtualTime is Serve with the time of a synctest bubble.
-func ServeOnVirtualTime(t *testing.T, change ...func(*server.Config)) *Replica {
+func ServeOnVirtualTime(t *testing.T, change ...func(*server.Config)) *Instance {
 	t.Helper()
 	start := time.Now()
 	l := ListenOnPipe()
@@ -114,11 +114,11 @@ func ServeOnVirtualTime(t *testing.T, change ...func(*server.Config)) *Replica {
 	return ServeAt(t, l, l.Dial, []engine.Node{quorum.NewMemory("memory")}, append(change, virtualClock)...)
 }
 
-// ServeReplicas starts servers on three nodes in memory.
-func ServeReplicas(t *testing.T, n int, change ...func(*server.Config)) []*Replica {
+// ServeCluster starts servers on three nodes in memory.
+func ServeCluster(t *testing.T, n int, change ...func(*server.Config)) []*Instance {
 	t.Helper()
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
-	list := make([]*Replica, n)
+	list := make([]*Instance, n)
 	for i := range list {
 		list[i] = ServeOn(t, nodes, change...)
 	}
@@ -126,7 +126,7 @@ func ServeReplicas(t *testing.T, n int, change ...func(*server.Config)) []*Repli
 }
 
 // AwaitLeader waits until one of the replicas leads, and returns it and the others.
-func AwaitLeader(t *testing.T, list []*Replica) (leader *Replica, others []*Replica) {
+func AwaitLeader(t *testing.T, list []*Instance) (leader *Instance, others []*Instance) {
 	t.Helper()
 	testenv.Await(t, "one leads", func() ([]string, bool) {
 		leader, others = nil, nil
@@ -146,7 +146,7 @@ func AwaitLeader(t *testing.T, list []*Replica) (leader *Replica, others []*Repl
 }
 
 // FailOver stops the leader, and waits until the next one serves.
-func FailOver(t *testing.T, leader, next *Replica) {
+func FailOver(t *testing.T, leader, next *Instance) {
 	t.Helper()
 	if err := leader.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
@@ -156,7 +156,7 @@ func FailOver(t *testing.T, leader, next *Replica) {
 }
 
 // ServeTokens starts a server with all three tokens, on which db has one permit.
-func ServeTokens(t *testing.T) (*Replica, *server.Tokens) {
+func ServeTokens(t *testing.T) (*Instance, *server.Tokens) {
 	t.Helper()
 	tokens, err := server.ReadTokens([]byte(apitest.OpsEntry + apitest.CIEntry + apitest.TeamEntry))
 	if err != nil {
@@ -181,7 +181,7 @@ func WithUsers(t *testing.T) func(*server.Config) {
 const Narrow = "Authorization: Bearer narrow-token"
 
 // ServeTeam starts a server with a token for everything, and one for a/* and z/*.
-func ServeTeam(t *testing.T) *Replica {
+func ServeTeam(t *testing.T) *Instance {
 	t.Helper()
 	entry := "- {name: team, sha256: " + apitest.HashOf("narrow-token") +
 		", scopes: [lease, operate, read], semaphores: [a/*, z/*]}\n"
@@ -203,7 +203,7 @@ func WithPolicies(t *testing.T) func(*server.Config) {
 }
 
 // ServePolicies starts a server that runs policies.
-func ServePolicies(t *testing.T) *Replica {
+func ServePolicies(t *testing.T) *Instance {
 	t.Helper()
 	return Serve(t, func(c *server.Config) {
 		host, err := policies.New(policies.Config{Engine: policies.Interpreter})

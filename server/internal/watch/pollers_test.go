@@ -25,7 +25,7 @@ import (
 
 // watchCluster is two servers on virtual time. It counts and disturbs the HTTP requests between them.
 type watchCluster struct {
-	leader, follower *servertest.Replica
+	leader, follower *servertest.Instance
 	// connections, queries and restReads count what the follower has opened and sent.
 	connections, queries, restReads atomic.Int32
 	// oldLeader makes the leader refuse queries, as release 0.13 does.
@@ -40,7 +40,7 @@ func newWatchCluster(t *testing.T, change ...func(*server.Config)) *watchCluster
 	c := &watchCluster{}
 	start := time.Now()
 	nodes := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
-	serveBeside := func(own, other *testio.PipeListener) *servertest.Replica {
+	serveBeside := func(own, other *testio.PipeListener) *servertest.Instance {
 		return servertest.ServeAt(t, own, own.Dial, nodes, append(change, func(cfg *server.Config) {
 			cfg.Engine.Now = func() time.Duration { return time.Hour + time.Since(start) }
 			cfg.DialReplica = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -88,7 +88,7 @@ func (c *watchClusterConn) Write(p []byte) (int, error) {
 }
 
 // watchAll opens a channel that watches the semaphores, and reads their first states.
-func watchAll(s *servertest.Replica, names ...string) *apitest.Channel {
+func watchAll(s *servertest.Instance, names ...string) *apitest.Channel {
 	w := s.Open(apitest.Revocable)
 	w.SkipSchema = true
 	w.Expect("welcome")
@@ -115,7 +115,7 @@ func expectStates(w *apitest.Channel, count int, limit time.Duration) (last mess
 }
 
 // declareLocks declares a template, and returns count names that match it.
-func declareLocks(s *servertest.Replica, count int, definition string) (names []string) {
+func declareLocks(s *servertest.Instance, count int, definition string) (names []string) {
 	s.ExpectStatus(201, "PUT", "/v1/templates/lock-*", definition)
 	for i := range count {
 		names = append(names, fmt.Sprint("lock-", i))

@@ -71,7 +71,7 @@ func (ts *Topics) queryLeader(q digestQuery) (changes []*viewChange, err error) 
 // ServeQuery is the leader's side of queryLeader. No client can call it, since its route is never forwarded.
 func (ts *Topics) ServeQuery(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if !cluster.IsForwarded(r) {
-		return cluster.ErrOnlyForReplicas()
+		return cluster.ErrOnlyForServers()
 	}
 	var q digestQuery
 	err := json.UnmarshalRead(io.LimitReader(r.Body, queryBytesMax), &q)

@@ -57,7 +57,7 @@ type mirror struct {
 	copies map[string]topicCopy
 }
 
-func newMirror(s *servertest.Replica, token string, names ...string) *mirror {
+func newMirror(s *servertest.Instance, token string, names ...string) *mirror {
 	m := &mirror{token: token, copies: map[string]topicCopy{}}
 	w := s.Open(token)
 	w.Expect("welcome")
@@ -94,7 +94,7 @@ func (m *mirror) apply(state message) {
 }
 
 // readREST returns what REST tells the mirror's token of a semaphore.
-func (m *mirror) readREST(s *servertest.Replica, name string) topicCopy {
+func (m *mirror) readREST(s *servertest.Instance, name string) topicCopy {
 	found := topicCopy{}
 	for _, suffix := range []string{"", "/leases", "/waiters"} {
 		response := s.DoRequest("GET", "/v1/semaphores/"+name+suffix, "", m.token)
@@ -112,7 +112,7 @@ func (m *mirror) readREST(s *servertest.Replica, name string) topicCopy {
 }
 
 // compare checks the names for which REST says the same before and after a poll, and returns how many those are.
-func (m *mirror) compare(s *servertest.Replica, step int) (compared int) {
+func (m *mirror) compare(s *servertest.Instance, step int) (compared int) {
 	before := map[string]topicCopy{}
 	for name := range m.copies {
 		before[name] = m.readREST(s, name)
@@ -137,7 +137,7 @@ func (m *mirror) compare(s *servertest.Replica, step int) (compared int) {
 // randomCaller changes the semaphores of mirroredNames.
 type randomCaller struct {
 	*rand.Rand
-	server *servertest.Replica
+	server *servertest.Instance
 	// leases has the lease strings of grants, which may have ended since.
 	leases chan string
 }
@@ -218,7 +218,7 @@ func simulateWatches(t *testing.T, seed uint64) {
 			c.oldLeader.Store(false)
 		case 2 * steps / 3:
 			testenv.NoError(t, leader.Shutdown(t.Context()))
-			leader, _ = servertest.AwaitLeader(t, []*servertest.Replica{c.follower})
+			leader, _ = servertest.AwaitLeader(t, []*servertest.Instance{c.follower})
 		}
 		for range callsPerStep {
 			caller.call()

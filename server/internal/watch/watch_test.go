@@ -63,8 +63,8 @@ func TestWatchingTellsWhatThereIsAndThenWhatChanges(t *testing.T) {
 func TestWatchingASemaphoreTellsWhoHoldsAndWhoWaits(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	leader, others := servertest.AwaitLeader(t, servertest.ServeReplicas(t, 2))
-	for _, s := range []*servertest.Replica{leader, others[0]} {
+	leader, others := servertest.AwaitLeader(t, servertest.ServeCluster(t, 2))
+	for _, s := range []*servertest.Instance{leader, others[0]} {
 		held := s.MustAcquire("db", "limit=1&holder=anna")
 		w := s.Open()
 		w.Send(`{"type":"watch","ref":"w","topic":"semaphore:db"}`)

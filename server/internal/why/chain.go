@@ -188,7 +188,7 @@ func (r *reader) explainRecovering(f *finding) {
 			f.Semaphore)
 		return
 	}
-	f.sayResting()
+	f.sayRecoveryPause()
 	resume := Action{
 		Kind:    "resume_nodes",
 		Text:    "If permitd ps lists every job that runs",

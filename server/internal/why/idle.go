@@ -122,7 +122,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		f.sayActions()
 	}
 	if st.Resting > 0 {
-		f.sayResting()
+		f.sayRecoveryPause()
 	}
 	if st.Backoff > 0 {
 		f.sayBackoff()

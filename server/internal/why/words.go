@@ -141,7 +141,7 @@ func (f *finding) sayBackoff() {
 		f.Semaphore, durationText(f.sem.Status.Backoff))
 }
 
-func (f *finding) sayResting() {
+func (f *finding) sayRecoveryPause() {
 	f.say("Nothing is granted for another %s: the nodes lost data, and the leases that may be missing must end first.",
 		durationText(f.sem.Status.Resting))
 }

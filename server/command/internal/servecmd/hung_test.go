@@ -89,7 +89,7 @@ func TestTheLivenessProbeAndTheWatchdogFailWhileTheLoopHangs(t *testing.T) {
 		options := &serveOptions{stderr: cli.NewLogQueue(io.Discard)}
 		work.Go(func() { _ = options.serveUntilStopped(ctx, srv, servertest.ListenOnPipe(), options.stderr, log) })
 		testenv.NoError(t, srv.Ready(ctx))
-		s := &servertest.Replica{Server: srv, T: t}
+		s := &servertest.Instance{Server: srv, T: t}
 		const definition = `{"limit":1,"budgets":{"tokens":{"rate":"9/s"}}}`
 		s.ExpectStatus(http.StatusCreated, "PUT", "/v1/semaphores/db", definition, "Content-Type: application/json")
 		lease := s.MustAcquire("db", "cost.tokens=1")

@@ -42,7 +42,7 @@ func TestTheLivenessProbeAndTheWatchdogPassWhileAServerDoesNotLead(t *testing.T)
 		}()
 		options := &serveOptions{stderr: cli.NewLogQueue(io.Discard)}
 		work.Go(func() { _ = options.serveUntilStopped(ctx, srv, servertest.ListenOnPipe(), options.stderr, log) })
-		s := &servertest.Replica{Server: srv, T: t}
+		s := &servertest.Instance{Server: srv, T: t}
 		expectAlive := func(when string, wantLeads bool) {
 			t.Helper()
 			time.Sleep(45100 * time.Millisecond) // The odd part keeps the counts away from the keep-alives.
