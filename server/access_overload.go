@@ -10,7 +10,7 @@ import (
 
 	"github.com/labstack/echo/v4"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -126,7 +126,7 @@ func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 }
 
 // quotas returns the use of each shared resource.
-func (s *Server) quotas() map[string]rules.QuotaStatus {
+func (s *Server) quotas() map[string]semaphore.QuotaStatus {
 	ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 	defer cancel()
 	quotas := s.engine.Quotas(ctx)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
@@ -68,15 +68,15 @@ func randomPolicy(r *rand.Rand) string {
 }
 
 func randomLimits(r *rand.Rand) engine.Definition {
-	tokens := func(burst int64) map[string]rules.Budget {
-		return map[string]rules.Budget{"tokens": {Amount: burst, Per: time.Hour}}
+	tokens := func(burst int64) map[string]semaphore.Budget {
+		return map[string]semaphore.Budget{"tokens": {Amount: burst, Per: time.Hour}}
 	}
-	d := engine.Definition{Limit: oneOf(r, 5, 100), Limits: &rules.Limits{Budgets: tokens(100)}}
+	d := engine.Definition{Limit: oneOf(r, 5, 100), Limits: &semaphore.Limits{Budgets: tokens(100)}}
 	d.Limits.DisabledSlots = oneOf(r, nil, []string{"0", "1"})
 	if r.IntN(2) == 0 {
 		d.ShareBy = "tenant"
 		d.ShareMax = oneOf(r, 0, 3)
-		d.Limits.ShareBudgets = map[string]map[string]rules.Budget{"small": tokens(50)}
+		d.Limits.ShareBudgets = map[string]map[string]semaphore.Budget{"small": tokens(50)}
 	}
 	if r.IntN(5) == 0 {
 		d.ObserveOnly, d.Limits.DisabledSlots = true, nil

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/apitest"
 )
@@ -57,7 +57,7 @@ func TestPatternsNameSemaphores(t *testing.T) {
 		{"ci/*", "ci/a*", true},
 		{"ci/a*", "ci/*", false},
 	} {
-		if got := rules.Matches(test.pattern, test.text); got != test.want {
+		if got := semaphore.Matches(test.pattern, test.text); got != test.want {
 			t.Errorf("Matches(%q, %q): got %v, want %v", test.pattern, test.text, got, test.want)
 		}
 	}

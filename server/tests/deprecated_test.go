@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
@@ -82,7 +82,8 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 func TestMessagesAndEventsHaveTheirDeprecatedFields(t *testing.T) {
 	t.Parallel()
 	s := servertest.ServePolicies(t)
-	refused, _ := json.Marshal(new(api.Presenter).RefusalOf("1", &engine.Error{Kind: rules.ErrWeight.Kind, Limit: 9}))
+	tooHeavy := &engine.Error{Kind: semaphore.ErrWeight.Kind, Limit: 9}
+	refused, _ := json.Marshal(new(api.Presenter).RefusalOf("1", tooHeavy))
 	text := string(refused)
 	if !strings.HasPrefix(text, `{"type":"refused","ref":"1"`) || !strings.Contains(text, `"limit":9`) {
 		t.Errorf("got %s, want the type refused and the ref 1 first, and then the limit 9", text)

@@ -19,7 +19,7 @@ import (
 	"cmp"
 	"fmt"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // These constants divide the memory limit.
@@ -62,7 +62,7 @@ func MaxConnections(wanted, memory int) int {
 }
 
 // Heaviest returns the user who has the most memory, in the state or in connections.
-func Heaviest(state, connections rules.QuotaStatus) string {
+func Heaviest(state, connections semaphore.QuotaStatus) string {
 	if connections.HeaviestUsed*connectionBytes > state.HeaviestUsed {
 		return cmp.Or(connections.Heaviest, anonymous)
 	}
@@ -73,5 +73,5 @@ func Heaviest(state, connections rules.QuotaStatus) string {
 const anonymous = "anonymous"
 
 func tooManyRequests(format string, args ...any) error {
-	return &rules.Error{Kind: "too_many_requests", Detail: fmt.Sprintf(format, args...)}
+	return &semaphore.Error{Kind: "too_many_requests", Detail: fmt.Sprintf(format, args...)}
 }

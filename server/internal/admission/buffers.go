@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
+	xsemaphore "golang.org/x/sync/semaphore"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Sizes of buffers.
@@ -27,8 +27,8 @@ const uploadWaitTimeout = time.Minute
 type Buffers struct {
 	// mu guards quota and uploads.
 	mu      sync.Mutex
-	quota   rules.Quota
-	uploads *semaphore.Weighted // uploads has as many bytes as the quota.
+	quota   semaphore.Quota
+	uploads *xsemaphore.Weighted // uploads has as many bytes as the quota.
 }
 
 // SetMemoryLimit sizes the quota from the process's memory limit, where 0 means none. Call it before AwaitUpload.
@@ -36,7 +36,7 @@ func (b *Buffers) SetMemoryLimit(bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.quota.Limit = bytes / buffersDivisor
-	b.uploads = semaphore.NewWeighted(int64(b.quota.Limit))
+	b.uploads = xsemaphore.NewWeighted(int64(b.quota.Limit))
 }
 
 // Reserve counts bytes against user until release is called. The error has the kind too_many_requests.
@@ -76,7 +76,7 @@ func (b *Buffers) AwaitUpload(ctx context.Context, bytes int64) (release func(),
 }
 
 // Status returns the quota's limit and usage, in bytes.
-func (b *Buffers) Status() rules.QuotaStatus {
+func (b *Buffers) Status() semaphore.QuotaStatus {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.quota.Status()

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Limits of connections.
@@ -35,7 +35,7 @@ type Gate struct {
 
 	// mu guards the fields below.
 	mu    sync.Mutex
-	quota rules.Quota
+	quota semaphore.Quota
 	// spare has the oldest connection first.
 	spare []*Conn
 }
@@ -54,7 +54,7 @@ type Conn struct {
 	// user made the last request on the connection.
 	user string
 	// charge is empty while the connection is spare.
-	charge        rules.Charge
+	charge        semaphore.Charge
 	spare, closed bool
 }
 
@@ -139,7 +139,7 @@ func (c *Conn) Assign(user string, force bool) bool {
 }
 
 // Status returns the quota's limit and usage, in connections.
-func (g *Gate) Status() rules.QuotaStatus {
+func (g *Gate) Status() semaphore.QuotaStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.quota.Status()

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -32,7 +32,7 @@ type Budget struct {
 	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`
 
 	// before is the stored budget. A PATCH is decoded over the fields above, and before shows which ones it changed.
-	before rules.Budget
+	before semaphore.Budget
 }
 
 // Rate is written as "500/1m". The zero value means that the budget has no rate.
@@ -62,7 +62,7 @@ func (r Rate) MarshalText() ([]byte, error) {
 
 // ReadRate reads the rate of a request, such as "10/h" or "10/h,burst=2". It returns nil for "". The engine checks the
 // ranges.
-func ReadRate(text string) (*rules.Budget, error) {
+func ReadRate(text string) (*semaphore.Budget, error) {
 	if text == "" {
 		return nil, nil
 	}
@@ -80,7 +80,7 @@ func ReadRate(text string) (*rules.Budget, error) {
 	if err != nil {
 		return nil, BadRequest("rate", "rate %v", err)
 	}
-	b := &rules.Budget{Amount: amount, Per: per}
+	b := &semaphore.Budget{Amount: amount, Per: per}
 	if burst != "" {
 		if b.Burst, err = parse.Amount(burst); err != nil {
 			return nil, BadRequest("rate", "the burst of rate %v", err)
@@ -89,7 +89,7 @@ func ReadRate(text string) (*rules.Budget, error) {
 	return b, nil
 }
 
-func budgetsOf(defined map[string]rules.Budget) map[string]*Budget {
+func budgetsOf(defined map[string]semaphore.Budget) map[string]*Budget {
 	optional := func(n int64) *int64 {
 		if n == 0 {
 			return nil
@@ -116,8 +116,8 @@ func budgetsOf(defined map[string]rules.Budget) map[string]*Budget {
 }
 
 // engineBudgets converts budgets to the engine's type. It skips nil entries, since null in a PATCH removes a budget.
-func engineBudgets(budgets map[string]*Budget) map[string]rules.Budget {
-	out := map[string]rules.Budget{}
+func engineBudgets(budgets map[string]*Budget) map[string]semaphore.Budget {
+	out := map[string]semaphore.Budget{}
 	for name, b := range budgets {
 		if b != nil {
 			out[name] = b.toEngine()
@@ -131,7 +131,7 @@ func engineBudgets(budgets map[string]*Budget) map[string]rules.Budget {
 // A PATCH may turn a rate into a quota, or the reverse. Say the stored budget has the rate 500/1m, and the PATCH is
 // {"quota":1000,"per":"day"}. After decoding, b has both. The rate is unchanged, so it is the old kind and is dropped.
 // If both are new, both stay, and the engine refuses the budget.
-func (b Budget) toEngine() rules.Budget {
+func (b Budget) toEngine() semaphore.Budget {
 	// The engine takes 0 for the default, which a user who writes 0 does not mean. So given turns an explicit 0 into
 	// -1, which the engine refuses.
 	given := func(n *int64) int64 {
@@ -151,7 +151,7 @@ func (b Budget) toEngine() rules.Budget {
 		b.Per = ""
 		b.Zone = ""
 	}
-	out := rules.Budget{
+	out := semaphore.Budget{
 		Amount:  r.amount,
 		Per:     r.per,
 		Burst:   given(b.Burst),
@@ -196,7 +196,7 @@ type Balance struct {
 	RefillMS  int64 `json:"refill_ms"` // The milliseconds until there is more to spend. It is 0 if the budget is full.
 }
 
-func reportOf(r *rules.Report) Report {
+func reportOf(r *semaphore.Report) Report {
 	if r == nil {
 		return Report{}
 	}
@@ -207,7 +207,7 @@ func reportOf(r *rules.Report) Report {
 	return out
 }
 
-func balancesByName(budgets []rules.BudgetStatus) map[string]Balance {
+func balancesByName(budgets []semaphore.BudgetStatus) map[string]Balance {
 	out := make(map[string]Balance, len(budgets))
 	for _, b := range budgets {
 		out[b.Name] = BalanceOf(b)
@@ -216,7 +216,7 @@ func balancesByName(budgets []rules.BudgetStatus) map[string]Balance {
 }
 
 // BalanceOf converts the state of a budget. It rounds the time until the next refill up.
-func BalanceOf(b rules.BudgetStatus) Balance {
+func BalanceOf(b semaphore.BudgetStatus) Balance {
 	return Balance{
 		Remaining: b.Balance,
 		Quota:     b.Budget.Amount + b.TopUp,

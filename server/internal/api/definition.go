@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Definition is what operators can set. A field that is left out gets its default in a PUT, and is not changed by a
@@ -172,7 +172,7 @@ type Limits struct {
 }
 
 // limitsOf converts the engine's limits. The result shares no memory with l, because a PATCH is decoded into it.
-func limitsOf(l *rules.Limits) Limits {
+func limitsOf(l *semaphore.Limits) Limits {
 	if l == nil {
 		return Limits{}
 	}
@@ -193,9 +193,9 @@ func limitsOf(l *rules.Limits) Limits {
 }
 
 // toEngine converts l to the engine's type, without the entries that a PATCH set to null. It returns nil if l is empty.
-func (l *Limits) toEngine() *rules.Limits {
-	out := &rules.Limits{
-		Budgets: engineBudgets(l.Budgets), ShareBudgets: map[string]map[string]rules.Budget{},
+func (l *Limits) toEngine() *semaphore.Limits {
+	out := &semaphore.Limits{
+		Budgets: engineBudgets(l.Budgets), ShareBudgets: map[string]map[string]semaphore.Budget{},
 		BackoffMax: (*time.Duration)(l.BackoffMax), ShareOverrides: map[string]int{},
 		Slots: convertNames[string](l.Slots), DisabledSlots: convertNames[string](l.DisabledSlots),
 	}

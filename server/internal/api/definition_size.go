@@ -10,7 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // This file bounds the memory that decoding a definition takes. The request's body has room for a million entries,
@@ -24,9 +24,9 @@ import (
 
 // countEntries has the decoders for budgets, share_overrides, share_budgets and the lists of slots, in that order.
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
-	countedMap(rules.BudgetsMax, "must be at most %d", func(b *Budget) bool { return b == nil }),
-	countedMap(rules.ShareOverridesMax, "must name at most %d shares", func(n *int) bool { return n == nil }),
-	countedMap(rules.ShareOverridesMax, "must name at most %d shares", removesShare),
+	countedMap(semaphore.BudgetsMax, "must be at most %d", func(b *Budget) bool { return b == nil }),
+	countedMap(semaphore.ShareOverridesMax, "must name at most %d shares", func(n *int) bool { return n == nil }),
+	countedMap(semaphore.ShareOverridesMax, "must name at most %d shares", removesShare),
 	json.UnmarshalFromFunc(decodeSlots),
 ))
 
@@ -98,8 +98,8 @@ func decodeSlots(in *jsontext.Decoder, slots *[]SlotName) error {
 		if !takesChanges || !slot.hasSign() {
 			names++
 		}
-		if names > rules.SlotNamesMax || len(*slots) == rules.LimitMax {
-			return tooManyEntries(in, "must be at most %d", rules.SlotNamesMax)
+		if names > semaphore.SlotNamesMax || len(*slots) == semaphore.LimitMax {
+			return tooManyEntries(in, "must be at most %d", semaphore.SlotNamesMax)
 		}
 		*slots = append(*slots, slot)
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/params"
 )
@@ -131,7 +131,7 @@ func (q *deprecatedAcquire) DeprecatedErrors(onEvent func(engine.Event)) func(en
 	return func(event engine.Event) {
 		e, ok := errors.AsType[*engine.Error](event.Failed)
 		switch {
-		case ok && hasCreate && e.Kind == rules.ErrLimitMismatch.Kind && e.Field != "rate":
+		case ok && hasCreate && e.Kind == semaphore.ErrLimitMismatch.Kind && e.Field != "rate":
 			event.Failed = NewProblem("definition_conflict",
 				"%s was created with another definition (limit %d); leave create out, or declare it",
 				e.Semaphore, e.Limit)
@@ -228,7 +228,7 @@ type deprecatedPolicy struct {
 	Generation int64  `json:"generation,omitempty"` // The policy's revision at the time of the decision.
 }
 
-func deprecatedPermitsOf(l *rules.Lease) (d deprecatedPermits) {
+func deprecatedPermitsOf(l *semaphore.Lease) (d deprecatedPermits) {
 	if len(l.Permits) != 1 {
 		return d
 	}
@@ -315,7 +315,7 @@ type deprecatedProblem struct {
 // WithDeprecatedLimit adds the field "limit" to the error weight_exceeds_limit. That takes a wrapper, because Problem
 // already uses this JSON name among the fields that only the error no_permit has.
 func (p *Problem) WithDeprecatedLimit() any {
-	if p.Kind != rules.ErrWeight.Kind {
+	if p.Kind != semaphore.ErrWeight.Kind {
 		return p
 	}
 	return struct {
@@ -325,7 +325,7 @@ func (p *Problem) WithDeprecatedLimit() any {
 }
 
 func (m RefusedMessage) withDeprecatedLimit() any {
-	if m.Kind != rules.ErrWeight.Kind {
+	if m.Kind != semaphore.ErrWeight.Kind {
 		return m
 	}
 	return struct {
@@ -339,7 +339,7 @@ func deprecatedProblemOf(p *Problem) deprecatedProblem {
 	d.Type = "/problems#" + p.Kind
 	d.Ticket = ticketOf(p.Place)
 	if p.Place != "" {
-		d.PlaceKeptMS = rules.PlaceKept.Milliseconds()
+		d.PlaceKeptMS = semaphore.PlaceKept.Milliseconds()
 	}
 	return d
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/policies/wasm"
 	"github.com/permitd/permitd/server/internal/params"
@@ -99,7 +99,7 @@ func PathNotFound(r *http.Request) *Problem {
 // The engine advises a limit, which would let every consume pass.
 func WithRateAdvice(err error) error {
 	e, ok := errors.AsType[*engine.Error](err)
-	if !ok || e.Kind != rules.ErrUnknownSemaphore.Kind {
+	if !ok || e.Kind != semaphore.ErrUnknownSemaphore.Kind {
 		return err
 	}
 	advised := *e
@@ -118,7 +118,7 @@ func WithAdvice(r *http.Request, err error) error {
 			return &advised
 		}
 	}
-	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
+	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == semaphore.ErrUnknownSemaphore.Kind {
 		route := path.Base(r.Pattern)
 		if route == "consume" {
 			return WithRateAdvice(e)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
@@ -25,8 +25,8 @@ type ReleaseRequest struct {
 }
 
 // Usage returns what the release reports about the work.
-func (q *ReleaseRequest) Usage() rules.Usage {
-	return rules.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
+func (q *ReleaseRequest) Usage() semaphore.Usage {
+	return semaphore.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
 }
 
 // RenewRequest makes a lease live longer.

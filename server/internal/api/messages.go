@@ -2,7 +2,7 @@ package api
 
 import (
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -292,7 +292,7 @@ func waitingOf(ref string, w *engine.Waiting) WaitingMessage {
 		Obstacle:   obstacleOf(w.Obstacle),
 		Detail:     explainObstacle(w.Obstacle),
 	}
-	if m.Cause == rules.CauseRevoking {
+	if m.Cause == semaphore.CauseRevoking {
 		m.RevokingMS = w.Obstacle.For.Milliseconds()
 	}
 	return m

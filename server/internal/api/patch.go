@@ -10,7 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -92,7 +92,7 @@ func (d *Definition) changeDisabledSlots(before []string) error {
 			disabled = append(disabled, slot)
 		}
 		// The engine will refuse this list even if later changes enable all slots of before, so the rest is not read.
-		if len(disabled) > len(before)+rules.SlotNamesMax {
+		if len(disabled) > len(before)+semaphore.SlotNamesMax {
 			break
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/monitor"
@@ -47,7 +47,7 @@ func (pr *Presenter) ProblemOf(err error) *Problem {
 		return p
 	}
 	e, ok := errors.AsType[*engine.Error](err)
-	if ok && (e.Kind == rules.ErrInvalid.Kind || (e.Kind != KindInternal && statuses[e.Kind] != 0)) {
+	if ok && (e.Kind == semaphore.ErrInvalid.Kind || (e.Kind != KindInternal && statuses[e.Kind] != 0)) {
 		return problemOfEngine(e)
 	}
 	if e, ok := errors.AsType[*params.Error](err); ok {

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
@@ -204,7 +204,7 @@ func BadRequest(field, format string, args ...any) *Problem {
 
 func problemOfEngine(e *engine.Error) *Problem {
 	kind := e.Kind
-	if kind == rules.ErrInvalid.Kind {
+	if kind == semaphore.ErrInvalid.Kind {
 		kind = KindBadRequest
 	}
 	p := NewProblem(kind, "%s", e.Detail)
@@ -212,7 +212,7 @@ func problemOfEngine(e *engine.Error) *Problem {
 		p.Detail += "; " + advice
 	} else if e.Field == "attempt" {
 		p.Detail = e.Detail // An attempt that a retry has overtaken needs no advice, since nobody awaits its answer.
-	} else if kind == rules.ErrExpired.Kind && e.Reason != "" {
+	} else if kind == semaphore.ErrExpired.Kind && e.Reason != "" {
 		p.Detail = e.Detail + "; stop the work, and acquire a new lease" // A longer TTL would not have helped.
 	}
 	// A suggested command, such as `permitd get NAME`, gets the real name.
@@ -228,7 +228,7 @@ func problemOfEngine(e *engine.Error) *Problem {
 	p.Requested = e.Requested
 	p.Weight = e.Weight
 	p.exceeded = e.Limit
-	if kind == rules.ErrLimitMismatch.Kind {
+	if kind == semaphore.ErrLimitMismatch.Kind {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}
 	return p
@@ -237,7 +237,7 @@ func problemOfEngine(e *engine.Error) *Problem {
 // InvalidDefinition gives errors in a definition their own kind: the request itself was valid.
 func InvalidDefinition(err error) error {
 	e, ok := errors.AsType[*engine.Error](err)
-	if !ok || (e.Kind != rules.ErrInvalid.Kind && !strings.HasPrefix(e.Kind, "unknown_policy")) {
+	if !ok || (e.Kind != semaphore.ErrInvalid.Kind && !strings.HasPrefix(e.Kind, "unknown_policy")) {
 		return err
 	}
 	p := NewProblem(KindInvalidDefinition, "%s", e.Detail)

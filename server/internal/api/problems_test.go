@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/assert"
 )
@@ -46,15 +46,15 @@ func TestARequestThatGotNoPermitIsToldWhetherWaitingHelps(t *testing.T) {
 	t.Parallel()
 	const waitOrAsk = "; wait longer, or see `permitd why NAME`"
 	for cause, want := range map[string]string{
-		"":                    waitOrAsk,
-		rules.CausePermits:    waitOrAsk,
-		rules.CauseReserved:   waitOrAsk,
-		rules.CauseBackoff:    waitOrAsk,
-		rules.CauseShare:      waitOrAsk,
-		rules.CauseRevoking:   waitOrAsk,
-		rules.CauseBudget:     "; try again in about 1s; see `permitd why NAME`",
-		rules.CausePaused:     "; waiting does not help until an operator acts, so see `permitd why NAME`",
-		rules.CauseRecovering: "; wait longer, or see `permitd nodes` for how long this lasts",
+		"":                        waitOrAsk,
+		semaphore.CausePermits:    waitOrAsk,
+		semaphore.CauseReserved:   waitOrAsk,
+		semaphore.CauseBackoff:    waitOrAsk,
+		semaphore.CauseShare:      waitOrAsk,
+		semaphore.CauseRevoking:   waitOrAsk,
+		semaphore.CauseBudget:     "; try again in about 1s; see `permitd why NAME`",
+		semaphore.CausePaused:     "; waiting does not help until an operator acts, so see `permitd why NAME`",
+		semaphore.CauseRecovering: "; wait longer, or see `permitd nodes` for how long this lasts",
 	} {
 		var r engine.Refusal
 		r.Limit = 1
@@ -69,19 +69,19 @@ func TestARequestThatGotNoPermitIsToldWhetherWaitingHelps(t *testing.T) {
 func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 	t.Parallel()
 	const spent = `sms has too little left in its budget "daily"`
-	for want, obstacle := range map[string]rules.Obstacle{
+	for want, obstacle := range map[string]semaphore.Obstacle{
 		spent + "; try again in about 1h":             {For: time.Hour},
-		spent + "; it refills too slowly to wait for": {For: rules.ForecastMax},
+		spent + "; it refills too slowly to wait for": {For: semaphore.ForecastMax},
 
 		`the tenant "acme" of ` + spent + "; try again in about 1s":               {Share: "acme"},
 		spent + ", which was emptied after a loss of data; try again in about 1s": {Lost: true},
 
 		`sms has earlier requests waiting for its budget "daily"; try again in about 1s`: {Behind: true},
 	} {
-		obstacle.Cause = rules.CauseBudget
+		obstacle.Cause = semaphore.CauseBudget
 		obstacle.Semaphore = "sms"
 		obstacle.Budget = "daily"
-		got := NoPermit(&engine.Refusal{Refusal: rules.Refusal{Obstacle: obstacle}}).Detail
+		got := NoPermit(&engine.Refusal{Refusal: semaphore.Refusal{Obstacle: obstacle}}).Detail
 		advice, found := strings.CutPrefix(got, want+"; ")
 		if !found || strings.Contains(advice, "; ") || !strings.Contains(advice, "`permitd ") {
 			t.Errorf("got %q, want %q and one clause with a command", got, want)
@@ -91,7 +91,7 @@ func TestARefusalIsPlainAndNamesCommandsOnlyInItsLastClause(t *testing.T) {
 		}
 	}
 
-	oneWaiter := &engine.Refusal{Refusal: rules.Refusal{Waiting: 1}}
+	oneWaiter := &engine.Refusal{Refusal: semaphore.Refusal{Waiting: 1}}
 	assert.Contains(t, NoPermit(oneWaiter).Detail, ", 1 request waits; ")
 }
 
@@ -114,9 +114,9 @@ func TestARefusalSuggestsTheRealNameOnlyIfItIsSafeToPaste(t *testing.T) {
 		"-x": "NAME", "a b": "NAME", "a; b": "NAME", "a`b": "NAME", "$x": "NAME", "a*": "NAME", "café": "NAME",
 	} {
 		for _, detail := range []string{
-			NoPermit(&engine.Refusal{Refusal: rules.Refusal{Semaphore: name}}).Detail,
-			problemOfEngine(&engine.Error{Kind: rules.ErrTooManyWaiters.Kind, Semaphore: name}).Detail,
-			explainObstacle(rules.Obstacle{Cause: rules.CauseBudget, Semaphore: name, Lost: true}),
+			NoPermit(&engine.Refusal{Refusal: semaphore.Refusal{Semaphore: name}}).Detail,
+			problemOfEngine(&engine.Error{Kind: semaphore.ErrTooManyWaiters.Kind, Semaphore: name}).Detail,
+			explainObstacle(semaphore.Obstacle{Cause: semaphore.CauseBudget, Semaphore: name, Lost: true}),
 		} {
 			assert.Contains(t, detail, "see `permitd why "+want+"`")
 		}
@@ -128,16 +128,16 @@ func TestARefusalSuggestsTheRealNameOnlyIfItIsSafeToPaste(t *testing.T) {
 }
 
 func BenchmarkNoPermit(b *testing.B) {
-	r := &engine.Refusal{Refusal: rules.Refusal{Semaphore: "deploy/shop", Limit: 1, InUse: 1}}
+	r := &engine.Refusal{Refusal: semaphore.Refusal{Semaphore: "deploy/shop", Limit: 1, InUse: 1}}
 	for b.Loop() {
 		_ = NoPermit(r)
 	}
 }
 
 func TestTheAdviceForATenantAllocatesOnlyTheDetail(t *testing.T) {
-	for _, cause := range []string{rules.CauseBudget, rules.CauseShare} {
+	for _, cause := range []string{semaphore.CauseBudget, semaphore.CauseShare} {
 		var r engine.Refusal
-		r.Obstacle = rules.Obstacle{Cause: cause, Semaphore: "sms", Share: "acme", For: time.Second}
+		r.Obstacle = semaphore.Obstacle{Cause: cause, Semaphore: "sms", Share: "acme", For: time.Second}
 		r.Semaphore = "sms"
 		var advice string
 

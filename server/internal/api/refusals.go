@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
@@ -27,7 +27,7 @@ func NoPermit(r *engine.Refusal) *Problem {
 		waiting = "1 request waits"
 	}
 	p := NewProblem(KindNoPermit, "%d of %d permits of %s are in use, %s", r.InUse, r.Limit, r.Semaphore, waiting)
-	if r.Limit == rules.LimitMax { // A semaphore that only limits a rate has this limit by default, so hide it.
+	if r.Limit == semaphore.LimitMax { // A semaphore that only limits a rate has this limit by default, so hide it.
 		p.Detail = fmt.Sprintf("%d permits of %s are in use, %s", r.InUse, r.Semaphore, waiting)
 	}
 	switch {
@@ -41,9 +41,9 @@ func NoPermit(r *engine.Refusal) *Problem {
 			max(time.Second, r.Resting.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until usage is below it"
-	case r.Obstacle.Cause == rules.CauseBudget && !r.Paused:
+	case r.Obstacle.Cause == semaphore.CauseBudget && !r.Paused:
 		p.Detail = explainBudget(r.Obstacle, "try again in")
-	case r.Obstacle.Cause != "" && r.Obstacle.Cause != rules.CausePermits && !r.Paused:
+	case r.Obstacle.Cause != "" && r.Obstacle.Cause != semaphore.CausePermits && !r.Paused:
 		p.Detail = explainObstacle(r.Obstacle)
 	case r.Cooling > 0:
 		p.Detail += fmt.Sprintf("; min_hold keeps %d from being granted again", r.Cooling)
@@ -133,43 +133,43 @@ type Obstacle struct {
 	ShareMax int `json:"share_max,omitempty"`
 }
 
-func obstacleOf(o rules.Obstacle) Obstacle {
+func obstacleOf(o semaphore.Obstacle) Obstacle {
 	return Obstacle{Cause: o.Cause, Budget: o.Budget, Share: o.Share, ShareMax: o.ShareMax}
 }
 
 // explainObstacle returns a sentence on why a request waits, or "" if the leader sent no cause.
-func explainObstacle(o rules.Obstacle) string {
+func explainObstacle(o semaphore.Obstacle) string {
 	left := timeLeft(o)
 	switch o.Cause {
-	case rules.CausePermits:
+	case semaphore.CausePermits:
 		return fmt.Sprintf("too few permits of %s are free", o.Semaphore)
-	case rules.CauseBudget:
+	case semaphore.CauseBudget:
 		text := explainBudget(o, "the wait is")
 		if o.Lost {
 			// A status line could cut off the flags that make a refill safe.
 			text += "; see `permitd why " + cmdline.NameOrPlaceholder(o.Semaphore) + "`"
 		}
 		return text
-	case rules.CauseBackoff:
+	case semaphore.CauseBackoff:
 		return fmt.Sprintf("%s grants nothing for another %s: a holder asked for a backoff", o.Semaphore, left)
-	case rules.CauseShare:
+	case semaphore.CauseShare:
 		return fmt.Sprintf("the tenant %q of %s would exceed its cap of %d", o.Share, o.Semaphore, o.ShareMax)
-	case rules.CauseReserved:
+	case semaphore.CauseReserved:
 		return fmt.Sprintf(
 			"the free permits of %s are reserved for an older request, which polls or needs other semaphores too",
 			o.Semaphore)
-	case rules.CauseRevoking:
+	case semaphore.CauseRevoking:
 		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
-	case rules.CauseRecovering:
+	case semaphore.CauseRecovering:
 		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
-	case rules.CausePaused:
+	case semaphore.CausePaused:
 		return o.Semaphore + " is paused, or all its slots are disabled"
 	}
 	return ""
 }
 
 // explainBudget describes which budget cannot pay, and for how long. waitWords introduce that time.
-func explainBudget(o rules.Obstacle, waitWords string) string {
+func explainBudget(o semaphore.Obstacle, waitWords string) string {
 	text := fmt.Sprintf("%s has too little left in its budget %q", o.Semaphore, o.Budget)
 	if o.Behind {
 		text = fmt.Sprintf("%s has earlier requests waiting for its budget %q", o.Semaphore, o.Budget)
@@ -183,13 +183,15 @@ func explainBudget(o rules.Obstacle, waitWords string) string {
 	if o.Lost {
 		text += ", which was emptied after a loss of data"
 	}
-	if o.For >= rules.ForecastMax {
+	if o.For >= semaphore.ForecastMax {
 		return text + "; it refills too slowly to wait for"
 	}
 	return fmt.Sprintf("%s; %s about %s", text, waitWords, timeLeft(o))
 }
 
-func timeLeft(o rules.Obstacle) Duration { return Duration(max(time.Second, o.For.Round(time.Second))) }
+func timeLeft(o semaphore.Obstacle) Duration {
+	return Duration(max(time.Second, o.For.Round(time.Second)))
+}
 
 // RetryAfter returns the seconds for the header Retry-After, or 0 if there is to be none. For a poller it is at most
 // half of the stay, so that following it cannot cost the place in the queue.
@@ -208,10 +210,11 @@ func (p *Problem) secondsToWait() int {
 	// longer wait is one that no release can shorten, as with min_hold or an empty budget.
 	const releaseGuessMax = 5 * time.Second
 	hint := 2 * time.Second
-	lacksPermits := p.Cause == rules.CausePermits || p.Cause == rules.CauseShare || p.Cause == rules.CauseReserved
+	lacksPermits := p.Cause == semaphore.CausePermits || p.Cause == semaphore.CauseShare ||
+		p.Cause == semaphore.CauseReserved
 	waitIsCertain := p.Busy != nil && lacksPermits && p.RetryAfterMS > releaseGuessMax.Milliseconds()
 	switch {
-	case p.Cause == rules.CauseBudget, p.Cause == rules.CauseBackoff, waitIsCertain:
+	case p.Cause == semaphore.CauseBudget, p.Cause == semaphore.CauseBackoff, waitIsCertain:
 		// The time is known, and an earlier retry is useless, so round up.
 		return int(max(1, (p.RetryAfterMS+999)/1000))
 	case p.Busy != nil:
@@ -232,13 +235,13 @@ func withRefusalAdvice(detail string, r *engine.Refusal) string {
 	case r.Stay > 0:
 		return fmt.Sprintf("%s; yours stays in the queue with %d ahead: ask again with the same key within %s",
 			detail, *cmp.Or(r.AheadTotal, &r.Ahead), parse.FormatDuration(r.Stay))
-	case r.Paused, o.Cause == rules.CausePaused:
+	case r.Paused, o.Cause == semaphore.CausePaused:
 		advice = "; waiting does not help until an operator acts, so "
-	case o.Cause == rules.CauseRecovering:
+	case o.Cause == semaphore.CauseRecovering:
 		return detail + advice + "see `permitd nodes` for how long this lasts"
 	case o.MissingAttribute != "":
 		advice = fmt.Sprintf("; name your tenant in the attribute %q; ", o.MissingAttribute)
-	case o.Cause == rules.CauseBudget: // The detail already says how long the wait is.
+	case o.Cause == semaphore.CauseBudget: // The detail already says how long the wait is.
 		advice = "; "
 	}
 	return detail + advice + "see `permitd why " + cmdline.NameOrPlaceholder(r.Semaphore) + "`"

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // The header has jitter, so each case gives the range of all its values.
@@ -14,12 +14,12 @@ func TestTheHeaderIsShortForALoneCallerAndSpreadsACrowd(t *testing.T) {
 	const turn, cautious = 120 * time.Millisecond, 5 * time.Second
 	for _, c := range []struct {
 		name                string
-		refusal             rules.Refusal
+		refusal             semaphore.Refusal
 		wantLeast, wantMost int
 	}{
-		{"a lone caller", rules.Refusal{RetryAfter: turn}, 1, 1},
-		{"one of a crowd", rules.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious}, 3, 7},
-		{"a poller", rules.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious, Stay: 10 * time.Second}, 3, 5},
+		{"a lone caller", semaphore.Refusal{RetryAfter: turn}, 1, 1},
+		{"one of a crowd", semaphore.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious}, 3, 7},
+		{"a poller", semaphore.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious, Stay: 10 * time.Second}, 3, 5},
 	} {
 		p := NoPermit(&engine.Refusal{Refusal: c.refusal})
 		if p.RetryAfterMS != turn.Milliseconds() {

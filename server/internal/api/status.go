@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
@@ -230,7 +230,7 @@ func LimitsStatusOf(s *engine.Semaphore) LimitsStatus {
 	return out
 }
 
-func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
+func balancesOf(budgets []semaphore.BudgetStatus) map[string]int64 {
 	balances := map[string]int64{}
 	for _, b := range budgets {
 		balances[b.Name] = b.Balance
@@ -238,7 +238,7 @@ func balancesOf(budgets []rules.BudgetStatus) map[string]int64 {
 	return balances
 }
 
-func topUpsOf(budgets []rules.BudgetStatus) map[string]int64 {
+func topUpsOf(budgets []semaphore.BudgetStatus) map[string]int64 {
 	topUps := map[string]int64{}
 	for _, b := range budgets {
 		if b.TopUp > 0 {
@@ -275,7 +275,7 @@ type NameCount struct {
 }
 
 // ObservationOf converts o, and returns nil for nil.
-func ObservationOf(o *rules.Observation) *Observation {
+func ObservationOf(o *semaphore.Observation) *Observation {
 	if o == nil {
 		return nil
 	}

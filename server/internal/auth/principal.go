@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Scopes say what a token allows, and what a request needs.
@@ -83,24 +83,24 @@ func (p *Principal) May(scope string) error {
 }
 
 // MayUse refuses semaphores that the token is not for.
-func (p *Principal) MayUse(semaphore string) error {
-	if p.Sees(semaphore) {
+func (p *Principal) MayUse(semaphoreName string) error {
+	if p.Sees(semaphoreName) {
 		return nil
 	}
 	return forbidden(
 		"the token of %s is not for the semaphore %s; ask an operator for a token that also covers it",
-		p.Name, semaphore)
+		p.Name, semaphoreName)
 }
 
 // Sees reports whether the token is for a semaphore. Lists leave out the others.
-func (p *Principal) Sees(semaphore string) bool {
-	matches := func(pattern string) bool { return rules.Matches(pattern, semaphore) }
+func (p *Principal) Sees(semaphoreName string) bool {
+	matches := func(pattern string) bool { return semaphore.Matches(pattern, semaphoreName) }
 	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, matches)
 }
 
 // SeesSome reports whether the token is for at least one of the names that a pattern can match.
 func (p *Principal) SeesSome(pattern string) bool {
-	overlaps := func(own string) bool { return rules.PatternsOverlap(own, pattern) }
+	overlaps := func(own string) bool { return semaphore.PatternsOverlap(own, pattern) }
 	return p.Semaphores == nil || slices.ContainsFunc(p.Semaphores, overlaps)
 }
 
@@ -114,7 +114,7 @@ func (p *Principal) MayAcquire(wants []engine.Want) error {
 }
 
 // MayEnd refuses to end a lease early unless the token is for all semaphores of that lease.
-func (p *Principal) MayEnd(l *rules.Lease) error {
+func (p *Principal) MayEnd(l *semaphore.Lease) error {
 	for _, permits := range l.Permits {
 		if !p.Sees(permits.Semaphore) {
 			return forbidden(
@@ -181,7 +181,7 @@ func (e *fieldError) Error() string { return e.field + " must be " + e.want }
 
 // Plain reports whether text is safe to show on one line: it is valid UTF-8 without control characters.
 func Plain(text string) bool {
-	return utf8.ValidString(text) && !strings.ContainsFunc(text, rules.IsControl)
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, semaphore.IsControl)
 }
 
 func forbidden(format string, args ...any) error {

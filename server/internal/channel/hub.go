@@ -49,7 +49,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -172,7 +172,7 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 		hub:       hub,
 		conn:      socket,
 		tcp:       connBelow(socket, r),
-		holder:    hub.trustedProxies.HolderOf(r, who, rules.ViaChannel),
+		holder:    hub.trustedProxies.HolderOf(r, who, semaphore.ViaChannel),
 		revocable: UnderstandsRevoke(r),
 	}
 	c.who.Store(who)

@@ -12,7 +12,7 @@ import (
 	"unsafe"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
@@ -93,7 +93,7 @@ func (h *testHub) dial(headers ...string) *apitest.Channel {
 }
 
 // status returns the status of db.
-func (h *testHub) status() rules.Status {
+func (h *testHub) status() semaphore.Status {
 	found, _ := h.engine.Semaphore(h.t.Context(), "db") // An unused name has the zero status.
 	return found.Status
 }

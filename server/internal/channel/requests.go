@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 )
@@ -226,7 +226,7 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	if e.Revoked != nil && !c.revocable {
 		e = AsBroken(e.Revoked)
 	}
-	if e.Lost == rules.EndMoved {
+	if e.Lost == semaphore.EndMoved {
 		c.lastMoved = r
 	}
 	switch {
@@ -250,7 +250,7 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 	case e.Failed != nil && c.needsAnotherServer(r, e.Failed):
 		c.forget(r)
 		c.closeLocked(closeRestart)
-	case e.Lost == rules.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
+	case e.Lost == semaphore.EndReleased && r.state == stateReleasing: // The answer to the release reports the end.
 		c.forget(r)
 	default: // The request was refused or has failed, or its lease is lost.
 		c.forget(r)
@@ -279,8 +279,8 @@ func (c *channel) forget(r *channelRequest) {
 
 // release gives back a lease, or a part of it.
 func (c *channel) release(m *api.ReleaseMessage) error {
-	if len(m.Call) > rules.CallIDMax {
-		return api.BadRequest("call", "call must have at most %d bytes", rules.CallIDMax)
+	if len(m.Call) > semaphore.CallIDMax {
+		return api.BadRequest("call", "call must have at most %d bytes", semaphore.CallIDMax)
 	}
 	state := stateReleasing
 	if m.Keep != 0 {

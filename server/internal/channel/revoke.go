@@ -8,7 +8,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // An older client would ignore the message "revoked" and work on. So only a client that announces it gets that message.
@@ -27,5 +27,6 @@ func UnderstandsRevoke(r *http.Request) bool {
 // AsBroken turns a revocation, which asks a holder to stop, into the loss of the lease, for a client that does not
 // understand "revoked". The permits stay taken all the same.
 func AsBroken(revoked *engine.Lease) engine.Event {
-	return engine.Event{Lost: rules.EndBroken, Reason: revoked.RevokeReason, Semaphore: revoked.Permits[0].Semaphore}
+	name := revoked.Permits[0].Semaphore
+	return engine.Event{Lost: semaphore.EndBroken, Reason: revoked.RevokeReason, Semaphore: name}
 }

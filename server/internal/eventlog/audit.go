@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -107,7 +107,7 @@ func IssuerAttr(who *auth.Principal) slog.Attr {
 }
 
 // ForLease returns an event for each semaphore of a lease.
-func ForLease(l *rules.Lease, eventType, reason string) (result []api.Event) {
+func ForLease(l *semaphore.Lease, eventType, reason string) (result []api.Event) {
 	for _, p := range l.Permits {
 		result = append(result, api.Event{
 			Type:      eventType,

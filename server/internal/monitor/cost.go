@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // This file adds up what work has cost in each budget, such as tokens: by semaphore for the metrics and the charts, and
@@ -65,8 +65,8 @@ func newShareTotals(since time.Time) shareTotals {
 
 // add adds cost to the totals of a share. A new share gets an entry of its own while totalsShares and totalsSharesAll
 // allow. Otherwise its cost goes to the semaphore's share _other, or is dropped if the semaphore has no entry yet.
-func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
-	shares := t.costs[semaphore]
+func (t *shareTotals) add(name, share string, cost map[string]int64) {
+	shares := t.costs[name]
 	switch {
 	case shares[share] != nil: // The share has its totals already.
 	case t.shares < totalsSharesAll && len(shares) < totalsShares:
@@ -79,7 +79,7 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 	}
 	if shares == nil {
 		shares = map[string]Costs{}
-		t.costs[semaphore] = shares
+		t.costs[name] = shares
 	}
 	for budget, n := range cost {
 		shares[share] = shares[share].plus(budget, float64(n))
@@ -87,7 +87,7 @@ func (t *shareTotals) add(semaphore, share string, cost map[string]int64) {
 }
 
 // Spent implements engine.CostMeter.
-func (m meter) Spent(s rules.Spending) {
+func (m meter) Spent(s semaphore.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// Among so many visitors, an unlabelled name with a budget is nearly always one of them. Track labels the others.
@@ -129,14 +129,14 @@ func (m *Monitor) rotateTotals(now time.Time) {
 }
 
 // CostByShare returns the costs of a semaphore in the last 5 to 10 minutes, by share and budget. It keeps the top
-// rules.SharesListed shares, ranked by the largest fraction that a share has of any budget's total cost.
-func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]float64, since time.Time) {
+// semaphore.SharesListed shares, ranked by the largest fraction that a share has of any budget's total cost.
+func (m *Monitor) CostByShare(name string) (totals map[string]map[string]float64, since time.Time) {
 	totals = map[string]map[string]float64{}
 	byBudget := map[string]float64{}
 	m.mu.Lock()
 	since = m.totals[0].since
 	for _, period := range m.totals {
-		for share, costs := range period.costs[semaphore] {
+		for share, costs := range period.costs[name] {
 			if totals[share] == nil {
 				totals[share] = map[string]float64{}
 			}
@@ -155,7 +155,7 @@ func (m *Monitor) CostByShare(semaphore string) (totals map[string]map[string]fl
 	}
 	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(fractions[b], fractions[a]), cmp.Compare(a, b)) }
 	ranked := slices.SortedFunc(maps.Keys(totals), largestFirst)
-	for _, share := range ranked[min(len(ranked), rules.SharesListed):] {
+	for _, share := range ranked[min(len(ranked), semaphore.SharesListed):] {
 		delete(totals, share)
 	}
 	return totals, since

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -41,12 +41,13 @@ func (d *Denials) Sample(m *Monitor) {
 	next := map[string]outcomes{}
 	for label, t := range m.counts() {
 		o := d.outcomesOf(label)
-		denied := t.acquires(policies.ErrDenied.Kind, policies.ErrFailed.Kind, rules.ErrWeight.Kind, rules.ErrCost.Kind)
+		denied := t.acquires(policies.ErrDenied.Kind, policies.ErrFailed.Kind,
+			semaphore.ErrWeight.Kind, semaphore.ErrCost.Kind)
 		for range min(denialsMin, int(denied-o.denied)) {
 			copy(o.deniedAt[1:], o.deniedAt[:])
 			o.deniedAt[0] = now
 		}
-		passed := t.acquires("granted", kindNoPermit, rules.ErrTooManyWaiters.Kind)
+		passed := t.acquires("granted", kindNoPermit, semaphore.ErrTooManyWaiters.Kind)
 		if passed != o.passed {
 			o.passedAt = now
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -54,7 +54,7 @@ type Sources struct {
 	// Policies may be nil.
 	Policies *policies.Host
 	// Quotas returns the status of each resource's quota.
-	Quotas func() map[string]rules.QuotaStatus
+	Quotas func() map[string]semaphore.QuotaStatus
 	// Channels returns the number of open lease channels.
 	Channels func() int
 }
@@ -126,7 +126,7 @@ func (ts tallies) tallyOf(label string) tally {
 	if ts[label] == nil {
 		// The counters start at 0, or a rate would miss their first increase.
 		ts[label] = tally{
-			{acquiresTotal, "granted"}: 0, {acquiresTotal, kindNoPermit}: 0, {lostTotal, rules.EndExpired}: 0,
+			{acquiresTotal, "granted"}: 0, {acquiresTotal, kindNoPermit}: 0, {lostTotal, semaphore.EndExpired}: 0,
 		}
 	}
 	return ts[label]
@@ -167,7 +167,8 @@ func New(cfg Config) *Monitor {
 	build.Set(1)
 	m.groups.tallyOf(otherSemaphores)
 	// The counters start at 0, or a rate would miss their first increase.
-	for _, reason := range []string{rules.EndReleased, rules.EndExpired, rules.EndBroken, rules.EndDeleted} {
+	ends := []string{semaphore.EndReleased, semaphore.EndExpired, semaphore.EndBroken, semaphore.EndDeleted}
+	for _, reason := range ends {
 		m.releases.WithLabelValues(reason)
 	}
 	for _, reason := range []string{"cold_start", "handover", "silence", "unreachable"} {
@@ -238,11 +239,11 @@ type meter struct {
 	// template is the template of the semaphores that this meter counts, or "" if they have none.
 	template string
 	// isTransient reports whether a semaphore has its rate from callers. It is nil in the meter of a template.
-	isTransient func(semaphore string) bool
+	isTransient func(name string) bool
 }
 
 // WithTransience implements engine.TransientMeter.
-func (m meter) WithTransience(isTransient func(semaphore string) bool) engine.Meter {
+func (m meter) WithTransience(isTransient func(name string) bool) engine.Meter {
 	return meter{Monitor: m.Monitor, isTransient: isTransient}
 }
 
@@ -265,83 +266,84 @@ func (m meter) Elected(why string) {
 func (m meter) Committed(took time.Duration) { m.commits.Observe(took.Seconds()) }
 
 // Granted counts a grant.
-func (m meter) Granted(semaphore string, waited time.Duration) {
+func (m meter) Granted(name string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.tallyOf(semaphore)
+	t := m.tallyOf(name)
 	t[series{acquiresTotal, "granted"}]++
 	t[series{desc: oldLastGrant}] = float64(time.Now().Unix())
-	a := m.active[semaphore]
+	a := m.active[name]
 	a.grants++
 	if len(a.waits) < waitsMax {
 		a.waits = append(a.waits, waited)
 	}
-	m.active[semaphore] = a
+	m.active[name] = a
 }
 
 // Observed implements engine.ObservationMeter.
-func (m meter) Observed(semaphore, cause string) {
+func (m meter) Observed(name, cause string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.tallyOf(semaphore)
+	t := m.tallyOf(name)
 	// The counters start at 0, or a rate would miss their first increase.
-	for _, known := range []string{rules.CausePermits, rules.CauseBudget, rules.CauseShare, rules.CauseShareBudget} {
+	causes := []string{semaphore.CausePermits, semaphore.CauseBudget, semaphore.CauseShare, semaphore.CauseShareBudget}
+	for _, known := range causes {
 		t[series{overTotal, known}] += oneIf(known == cause)
 	}
 }
 
 // Refused counts a request that got nothing.
-func (m meter) Refused(semaphore, kind string) {
+func (m meter) Refused(name, kind string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := m.groups[otherSemaphores]
-	if kind != rules.ErrUnknownSemaphore.Kind { // Anybody can make up unknown names, so they get no labels.
-		t = m.tallyOf(semaphore)
+	if kind != semaphore.ErrUnknownSemaphore.Kind { // Anybody can make up unknown names, so they get no labels.
+		t = m.tallyOf(name)
 	}
 	t[series{acquiresTotal, kind}]++
-	a := m.active[semaphore]
+	a := m.active[name]
 	switch kind {
-	case kindNoPermit, rules.ErrTooManyWaiters.Kind:
+	case kindNoPermit, semaphore.ErrTooManyWaiters.Kind:
 		a.refusals++
 	// The alert PermitdDeniesEverybody has the same kinds.
-	case policies.ErrDenied.Kind, policies.ErrFailed.Kind, rules.ErrWeight.Kind, rules.ErrCost.Kind:
+	case policies.ErrDenied.Kind, policies.ErrFailed.Kind, semaphore.ErrWeight.Kind, semaphore.ErrCost.Kind:
 		a.denials++
 	default:
 		return
 	}
-	m.active[semaphore] = a
+	m.active[name] = a
 }
 
 // Ended counts the end of a lease.
-func (m meter) Ended(semaphore, reason string, held time.Duration) {
+func (m meter) Ended(name, reason string, held time.Duration) {
 	m.releases.WithLabelValues(reason).Inc()
 	if reason != engine.EndUncollected { // Nobody has held such a lease.
 		m.holds.Observe(held.Seconds())
 	}
-	if reason == rules.EndReleased {
+	if reason == semaphore.EndReleased {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.tallyOf(semaphore)[series{lostTotal, reason}]++
-	if reason == rules.EndExpired {
-		m.expired[semaphore]++
+	m.tallyOf(name)[series{lostTotal, reason}]++
+	if reason == semaphore.EndExpired {
+		m.expired[name]++
 	}
 }
 
 // tallyOf returns the tally that counts a semaphore: its template's, its own or _other. The caller must hold mu.
-func (m meter) tallyOf(semaphore string) tally {
+func (m meter) tallyOf(name string) tally {
 	if m.template != "" {
 		return m.groups.tallyOf(m.template)
 	}
-	if t := m.tallies[semaphore]; t != nil {
+	if t := m.tallies[name]; t != nil {
 		return t
 	}
-	if len(m.tallies) >= m.cfg.Semaphores || !m.mayLabel(semaphore) {
+	if len(m.tallies) >= m.cfg.Semaphores || !m.mayLabel(name) {
 		return m.groups[otherSemaphores]
 	}
-	return m.tallies.tallyOf(semaphore)
+	return m.tallies.tallyOf(name)
 }
 
 // counts returns a copy of all tallies. If a semaphore is named like a template or _other, the two tallies are summed.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Config.Semaphores limits how many semaphores have a chart, and how many have a metric label of their own. They are
@@ -117,7 +117,7 @@ func (m *Monitor) labelled() map[string]bool {
 }
 
 // relabel gives labels to the chosen semaphores and to the templates, and drops the counters of all others.
-func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []rules.Template) {
+func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []semaphore.Template) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	own := make(tallies, len(chosen))
@@ -186,7 +186,7 @@ const throttledLong = 15 * time.Minute
 
 // ShortFor returns how long the first waiter has yet to wait for a budget of the semaphore; 0 if it waits for none.
 func ShortFor(s *engine.Semaphore) time.Duration {
-	if o := s.Status.Obstacle; o.Cause == rules.CauseBudget && o.Semaphore == s.Name {
+	if o := s.Status.Obstacle; o.Cause == semaphore.CauseBudget && o.Semaphore == s.Name {
 		return o.For
 	}
 	return 0

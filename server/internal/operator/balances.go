@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -41,7 +41,7 @@ type OwnBalance struct {
 	TopUp    int64 `json:"top_up,omitempty"` // By how much the quota is raised until its period ends.
 }
 
-func ownBalanceOf(b rules.BudgetStatus) OwnBalance {
+func ownBalanceOf(b semaphore.BudgetStatus) OwnBalance {
 	return OwnBalance{Balance: api.BalanceOf(b), Capacity: b.Capacity(), TopUp: b.TopUp}
 }
 
@@ -92,8 +92,8 @@ func (op *Handlers) ListBalances(w http.ResponseWriter, r *http.Request, who *au
 	if q.Share != "" && q.Prefix+q.After != "" {
 		return api.BadRequest("share", `share names one tenant, so omit "prefix" and "after"`)
 	}
-	return sendBalances(w, q.balanceQuery, func(after string) ([]rules.ShareBalance, error) {
-		filter := rules.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
+	return sendBalances(w, q.balanceQuery, func(after string) ([]semaphore.ShareBalance, error) {
+		filter := semaphore.BalanceFilter{Share: q.Share, Prefix: q.Prefix, After: after}
 		return op.engine.ShareBalances(op.ctx, name, filter, balancesAtOnce)
 	})
 }
@@ -124,7 +124,7 @@ func (op *Handlers) ListTemplateBalances(w http.ResponseWriter, r *http.Request,
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	return sendBalances(w, q, func(after string) ([]rules.ShareBalance, error) {
+	return sendBalances(w, q, func(after string) ([]semaphore.ShareBalance, error) {
 		found, err := op.engine.TemplateBalances(op.ctx, pattern, after, balancesAtOnce)
 		for i, b := range found {
 			if !who.Sees(b.Semaphore) {
@@ -137,7 +137,9 @@ func (op *Handlers) ListTemplateBalances(w http.ResponseWriter, r *http.Request,
 
 // sendBalances answers with the page that q asks for. read returns the next balancesAtOnce entries, or fewer at the
 // end. Entries without budgets are skipped.
-func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string) ([]rules.ShareBalance, error)) error {
+func sendBalances(
+	w http.ResponseWriter, q balanceQuery, read func(after string) ([]semaphore.ShareBalance, error),
+) error {
 	count, err := q.Size()
 	byLeft := q.Sort == "left"
 	switch {
@@ -151,7 +153,7 @@ func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string)
 
 	after := q.After
 	// The ranking keeps the count entries with the highest scores, and counts all that it is offered.
-	ranking := monitor.Ranking[rules.ShareBalance]{Size: count}
+	ranking := monitor.Ranking[semaphore.ShareBalance]{Size: count}
 	for {
 		found, err := read(after)
 		if err != nil {
@@ -187,7 +189,7 @@ func sendBalances(w http.ResponseWriter, q balanceQuery, read func(after string)
 	return httpio.SendJSON(w, http.StatusOK, answer)
 }
 
-func shareBalanceOf(b rules.ShareBalance) ShareBalance {
+func shareBalanceOf(b semaphore.ShareBalance) ShareBalance {
 	out := ShareBalance{
 		Semaphore: b.Semaphore,
 		Share:     b.Share,

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/params"
@@ -146,7 +146,7 @@ func (op *Handlers) checkReadable(b engine.Binding) error {
 	if plain == b.Config || op.engine.Format() >= engine.FormatLenientConfig {
 		return nil
 	}
-	return &engine.Error{Kind: rules.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
+	return &engine.Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
 		"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
 		b.Name, plain)}
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -66,7 +66,8 @@ func TestAPatchIsNotStaleBecauseCallersReplacedTheRate(t *testing.T) {
 	t.Parallel()
 	for template, want := range map[string]error{"": nil, "d*": errStale} {
 		withRate := func(amount int64) engine.Semaphore {
-			limits := &rules.Limits{Budgets: map[string]rules.Budget{"requests": {Amount: amount, Per: time.Hour}}}
+			budgets := map[string]semaphore.Budget{"requests": {Amount: amount, Per: time.Hour}}
+			limits := &semaphore.Limits{Budgets: budgets}
 			d := engine.Definition{Limits: limits}.WithDefaults()
 			return engine.Semaphore{Rev: 1, Template: template, Definition: d}
 		}

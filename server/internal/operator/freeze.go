@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -26,9 +26,9 @@ import (
 // exceptions has the templates and semaphores that override a template for some of the names that it matches.
 type exceptions struct {
 	// inner has the templates that match only names of the pattern, as deploy/eu/* does.
-	inner []rules.Template
+	inner []semaphore.Template
 	// overlapping has the templates that win for some names of the pattern and also match others, as */production does.
-	overlapping []rules.Template
+	overlapping []semaphore.Template
 	// semaphores has the matching semaphores that are declared, or whose pause differs from that of their template.
 	semaphores []engine.Semaphore
 }
@@ -45,7 +45,7 @@ func (op *Handlers) exceptionsTo(pattern string) (exceptions, error) {
 		templatePaused[t.Pattern] = t.Definition.Paused
 		switch {
 		case !lint.TakesNames(t.Pattern, pattern): // t wins for none of the pattern's names.
-		case rules.Matches(pattern, t.Pattern): // The pattern matches all names that t does.
+		case semaphore.Matches(pattern, t.Pattern): // The pattern matches all names that t does.
 			found.inner = append(found.inner, t)
 		default:
 			found.overlapping = append(found.overlapping, t)
@@ -58,7 +58,7 @@ func (op *Handlers) exceptionsTo(pattern string) (exceptions, error) {
 		page, more, err := op.engine.Exceptions(op.ctx, prefix, after, pageSize)
 		for _, sem := range page {
 			differs := sem.Declared || sem.Definition.Paused != templatePaused[sem.Template]
-			if differs && rules.Matches(pattern, sem.Name) {
+			if differs && semaphore.Matches(pattern, sem.Name) {
 				found.semaphores = append(found.semaphores, sem)
 			}
 			after = sem.Name
@@ -71,7 +71,7 @@ func (op *Handlers) exceptionsTo(pattern string) (exceptions, error) {
 
 // filter returns the exceptions for whose definition keep returns true.
 func (e exceptions) filter(keep func(*engine.Definition) bool) exceptions {
-	dropTemplate := func(t rules.Template) bool { return !keep(&t.Definition) }
+	dropTemplate := func(t semaphore.Template) bool { return !keep(&t.Definition) }
 	dropSemaphore := func(sem engine.Semaphore) bool { return !keep(&sem.Definition) }
 	return exceptions{
 		inner:       slices.DeleteFunc(slices.Clone(e.inner), dropTemplate),
@@ -91,7 +91,7 @@ func (e exceptions) missedByPause(paused bool) exceptions {
 }
 
 // namesFor returns the names of templates and semaphores for a warning. It hides the names that the user may not read.
-func namesFor(who *auth.Principal, templates []rules.Template, semaphores []engine.Semaphore) (names lint.Names) {
+func namesFor(who *auth.Principal, templates []semaphore.Template, semaphores []engine.Semaphore) (names lint.Names) {
 	add := func(label, name string) {
 		if who.May(auth.ScopeRead) == nil && who.Sees(name) {
 			names.Shown = append(names.Shown, label+name)
@@ -239,7 +239,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 // no pause of its own.
 func (f *freeze) apply() error {
 	own, err := f.op.engine.Template(f.op.ctx, f.pattern)
-	if f.paused && errors.Is(err, rules.ErrUnknownTemplate) {
+	if f.paused && errors.Is(err, semaphore.ErrUnknownTemplate) {
 		refusal := f.op.presenter.ProblemOf(err)
 		if templates, err := f.op.engine.Templates(f.op.ctx); err == nil {
 			refusal.Detail = lint.FreezeNeedsTemplate(f.pattern, templates)
@@ -302,8 +302,8 @@ func changeInBatches[T any](f *freeze, items []T, change func(*T) (*freezeChange
 
 // changeTemplate pauses or resumes a template, and updates t. The change is nil if somebody else has done that since t
 // was read, or has deleted an inner template.
-func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
-	next := func(present *rules.Template) (engine.Definition, error) {
+func (f *freeze) changeTemplate(t *semaphore.Template) (*freezeChange, error) {
+	next := func(present *semaphore.Template) (engine.Definition, error) {
 		if present.Definition.Paused && f.paused {
 			return present.Definition, nil // The earlier pause keeps its reason.
 		}
@@ -311,7 +311,7 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 	}
 	var change templateChange
 	err := f.op.updateTemplate(&change, t.Pattern, engine.Condition{}, f.who, next)
-	if errors.Is(err, rules.ErrUnknownTemplate) && t.Pattern != f.pattern {
+	if errors.Is(err, semaphore.ErrUnknownTemplate) && t.Pattern != f.pattern {
 		return nil, nil
 	}
 	if err != nil {
@@ -329,7 +329,7 @@ func (f *freeze) changeTemplate(t *rules.Template) (*freezeChange, error) {
 // or has deleted the semaphore.
 func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	before, after, err := f.op.engine.EnsurePause(f.op.ctx, sem.Name, f.paused, f.reason, f.who.Name)
-	if errors.Is(err, rules.ErrUnknownSemaphore) {
+	if errors.Is(err, semaphore.ErrUnknownSemaphore) {
 		return nil, nil
 	}
 	if err != nil || before.Definition.Paused == f.paused {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -101,7 +101,7 @@ type historyQuery struct {
 func (op *Handlers) ShowLeaseHistory(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	var q historyQuery
 	name := httpio.NameOf(r)
-	if err := cmp.Or(httpio.Decode(w, r, &q), who.MayUse(name), rules.ValidName(name)); err != nil {
+	if err := cmp.Or(httpio.Decode(w, r, &q), who.MayUse(name), semaphore.ValidName(name)); err != nil {
 		return err
 	}
 	filter, err := q.filter(name, time.Now())

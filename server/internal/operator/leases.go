@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/eventlog"
@@ -186,7 +186,7 @@ func (op *Handlers) RevokeLease(w http.ResponseWriter, r *http.Request, who *aut
 	}
 	// mayRevoke requires a token for all semaphores of a waiting request, or of a lease that never expires. For any
 	// other lease one semaphore is enough, since its permits stay taken for as long as its holder may trust it.
-	mayRevoke := func(l *rules.Lease) error {
+	mayRevoke := func(l *semaphore.Lease) error {
 		if !isWaiter(l) && l.TTL != engine.Never {
 			return nil
 		}
@@ -205,7 +205,7 @@ func (op *Handlers) RevokeLease(w http.ResponseWriter, r *http.Request, who *aut
 }
 
 // isWaiter reports whether l stands for a request that still waits. Only a grant sets the fence.
-func isWaiter(l *rules.Lease) bool { return l.Fence == 0 }
+func isWaiter(l *semaphore.Lease) bool { return l.Fence == 0 }
 
 // Promotion is a request right after it was promoted.
 type Promotion struct {
@@ -239,7 +239,7 @@ func (op *Handlers) PromoteWaiter(w http.ResponseWriter, r *http.Request, who *a
 		return err
 	}
 	lease, granted, err := op.engine.Promote(op.ctx, name, r.PathValue("id"), who.MayEnd)
-	if errors.Is(err, rules.ErrTooManyWaiters) {
+	if errors.Is(err, semaphore.ErrTooManyWaiters) {
 		p := op.presenter.ProblemOf(err)
 		p.Detail = err.Error() // It lacks the usual advice, since `permitd why` does not explain this limit.
 		return p

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -267,7 +267,7 @@ func (op *Handlers) readOverview(
 // freezesOf returns a summary, still without counts, for each paused template that no wider freeze includes.
 func freezesOf(templates []Template) []FreezeSummary {
 	paused := slices.DeleteFunc(slices.Clone(templates), func(t Template) bool { return !t.Definition.Paused })
-	slices.SortFunc(paused, func(a, b Template) int { return rules.ComparePatterns(b.Pattern, a.Pattern) })
+	slices.SortFunc(paused, func(a, b Template) int { return semaphore.ComparePatterns(b.Pattern, a.Pattern) })
 	freezes := []FreezeSummary{}
 	for _, t := range paused { // The widest template comes first.
 		if findFreeze(freezes, t.Pattern, t.Pause) == nil {
@@ -283,7 +283,7 @@ func findFreeze(freezes []FreezeSummary, name string, p *api.Pause) *FreezeSumma
 	for i, f := range freezes {
 		own, shared := cmp.Or(p, &api.Pause{}), cmp.Or(f.Pause, &api.Pause{})
 		sameCause := own.By == shared.By && own.Reason == shared.Reason
-		if (sameCause || own.At.After(shared.At)) && rules.Matches(f.Pattern, name) {
+		if (sameCause || own.At.After(shared.At)) && semaphore.Matches(f.Pattern, name) {
 			return &freezes[i]
 		}
 	}

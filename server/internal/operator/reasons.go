@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -44,7 +44,7 @@ func checkPauseReason(paused bool, reason string) error {
 // refuseControlCharacter returns an error that names the first control character of a reason, or nil if it has none.
 func refuseControlCharacter(field, reason string) error {
 	for _, r := range reason {
-		if rules.IsControl(r) {
+		if semaphore.IsControl(r) {
 			return api.BadRequest(field,
 				"%s must be a line of up to 200 bytes, and must not have the control character %U", field, r)
 		}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/eventlog"
@@ -46,7 +46,7 @@ var (
 )
 
 // refillRationOf returns visitorRefillRation for a semaphore that is not declared and has no quota.
-func refillRationOf(s *rules.Semaphore) eventlog.Ration {
+func refillRationOf(s *semaphore.Semaphore) eventlog.Ration {
 	mayBeVisitor := !s.Declared
 	for _, b := range s.Definition.AllBudgets {
 		mayBeVisitor = mayBeVisitor && b.Window == ""
@@ -77,7 +77,7 @@ func (op *Handlers) RefillSemaphore(w http.ResponseWriter, r *http.Request, who 
 	if err := cmp.Or(who.MayUse(name), httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
-	filled, err := op.engine.Refill(op.ctx, name, rules.Refill(q))
+	filled, err := op.engine.Refill(op.ctx, name, semaphore.Refill(q))
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (op *Handlers) RefillTemplate(w http.ResponseWriter, r *http.Request, who *
 	if err := cmp.Or(forbidden, httpio.Decode(w, r, &q)); err != nil {
 		return err
 	}
-	filled, err := op.engine.RefillTemplate(op.ctx, pattern, rules.Refill(q))
+	filled, err := op.engine.RefillTemplate(op.ctx, pattern, semaphore.Refill(q))
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (op *Handlers) RefillTemplate(w http.ResponseWriter, r *http.Request, who *
 // the pattern, but have a definition of their own or follow another template.
 func (op *Handlers) warnOfUnfilled(who *auth.Principal, pattern string) []string {
 	found, _ := op.exceptionsTo(pattern) // The refill is done, so its answer must not fail for a warning.
-	found = found.filter((*rules.Definition).HasBudgets)
+	found = found.filter((*semaphore.Definition).HasBudgets)
 	names := namesFor(who, slices.Concat(found.inner, found.overlapping), found.declared())
 	return lint.Missed("refill", pattern, names)
 }
@@ -174,7 +174,7 @@ func (op *Handlers) TopUp(w http.ResponseWriter, r *http.Request, who *auth.Prin
 	if err := cmp.Or(who.MayUse(name), err); err != nil {
 		return err
 	}
-	t := rules.TopUp{Budget: q.Budget, Amount: q.Amount}
+	t := semaphore.TopUp{Budget: q.Budget, Amount: q.Amount}
 	if q.Share != nil {
 		t.Share = *q.Share
 	}
@@ -218,7 +218,7 @@ func decodeTopUp(w http.ResponseWriter, r *http.Request) (q TopUpRequest, err er
 }
 
 // describeTopUp returns the text of the audit event, such as "tokens: +500, reason: invoice 42".
-func describeTopUp(t rules.TopUp, result rules.ToppedUp, reason string) string {
+func describeTopUp(t semaphore.TopUp, result semaphore.ToppedUp, reason string) string {
 	text := fmt.Sprintf("%s: %+d", RefillRequest{Budget: t.Budget, Share: t.Share}, result.Added)
 	if result.Repeated {
 		// The first top-up has no event if its leader failed right after the commit, so this one names the amount.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/eventlog"
@@ -41,7 +41,7 @@ type Template struct {
 	Observed *api.Observation `json:"observed,omitempty"`
 }
 
-func templateOf(t *rules.Template) Template {
+func templateOf(t *semaphore.Template) Template {
 	return Template{
 		Pattern:    t.Pattern,
 		Rev:        t.Rev,
@@ -180,7 +180,7 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	}
 	change.mayHaveSpent = isNew && op.takesUsedNames(pattern) // The change may drop the balances that show this.
 	err = op.storeDefinition(&change.given, engine.Definition{}, func(want engine.Definition) error {
-		next := func(*rules.Template) (engine.Definition, error) { return want, nil }
+		next := func(*semaphore.Template) (engine.Definition, error) { return want, nil }
 		return op.updateTemplate(&change, pattern, condition, who, next)
 	})
 	if err != nil {
@@ -194,7 +194,7 @@ type templateChange struct {
 	// given is the definition from the request.
 	given api.Definition
 	// before is the zero value if the template was created.
-	before, after rules.Template
+	before, after semaphore.Template
 	created       bool
 	// named and mayHaveSpent describe the names that a new template takes, as they were before.
 	named        map[string]lint.Named
@@ -204,10 +204,10 @@ type templateChange struct {
 // updateTemplate calls Engine.UpdateTemplate, and notes the result in change.
 func (op *Handlers) updateTemplate(
 	change *templateChange, pattern string, c engine.Condition, who *auth.Principal,
-	next func(*rules.Template) (engine.Definition, error),
+	next func(*semaphore.Template) (engine.Definition, error),
 ) (err error) {
 	change.after, change.created, err = op.engine.UpdateTemplate(op.ctx, pattern, c, who.Name,
-		func(present *rules.Template) (engine.Definition, error) {
+		func(present *semaphore.Template) (engine.Definition, error) {
 			change.before = *present
 			return next(present)
 		})
@@ -233,7 +233,8 @@ func (op *Handlers) reportTemplateChange(
 	op.events.Record(r, who, auditEvent)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
-	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: rules.Status{Emptied: put.Emptied}}
+	emptied := semaphore.Status{Emptied: put.Emptied}
+	after := &engine.Semaphore{Name: pattern, Definition: put.Definition, Status: emptied}
 	const isTemplate = true
 	answer.Warnings = warningsOf(r, isTemplate, d, &engine.Semaphore{Definition: before.Definition}, after)
 	if c.created {
@@ -290,7 +291,7 @@ func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *a
 			return *asSemaphore(&found), err
 		}
 		update := func(next nextDefinition) error {
-			nextOfTemplate := func(t *rules.Template) (engine.Definition, error) { return next(asSemaphore(t)) }
+			nextOfTemplate := func(t *semaphore.Template) (engine.Definition, error) { return next(asSemaphore(t)) }
 			return op.updateTemplate(&change, pattern, condition, who, nextOfTemplate)
 		}
 		err = op.retryLocks.retryWhileStale(pattern, func() (err error) {
@@ -305,18 +306,18 @@ func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *a
 }
 
 // pausing returns the function with which Engine.UpdateTemplate pauses or resumes a template, and creates none.
-func pausing(pattern string, paused bool, reason string) func(*rules.Template) (engine.Definition, error) {
-	return func(present *rules.Template) (engine.Definition, error) {
+func pausing(pattern string, paused bool, reason string) func(*semaphore.Template) (engine.Definition, error) {
+	return func(present *semaphore.Template) (engine.Definition, error) {
 		if present.Rev == 0 {
 			detail := "there is no template " + pattern
-			return engine.Definition{}, &engine.Error{Kind: rules.ErrUnknownTemplate.Kind, Detail: detail}
+			return engine.Definition{}, &engine.Error{Kind: semaphore.ErrUnknownTemplate.Kind, Detail: detail}
 		}
 		return present.Definition.WithPause(paused, reason), nil
 	}
 }
 
 // asSemaphore returns a declared semaphore with the revision and the definition of t, for tryPatch.
-func asSemaphore(t *rules.Template) *engine.Semaphore {
+func asSemaphore(t *semaphore.Template) *engine.Semaphore {
 	return &engine.Semaphore{Rev: t.Rev, Definition: t.Definition, Declared: true}
 }
 

@@ -3,7 +3,7 @@ package operator
 import (
 	"net/http"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
@@ -29,9 +29,9 @@ func (op *Handlers) ExplainWaits(w http.ResponseWriter, r *http.Request, who *au
 	if err := httpio.Decode(w, r, &q); err != nil {
 		return err
 	}
-	if len(q.Text) > rules.NameMax || !auth.Plain(q.Text) {
+	if len(q.Text) > semaphore.NameMax || !auth.Plain(q.Text) {
 		return api.BadRequest("q", "q must be a line of up to %d bytes: an id, a semaphore, a holder or a part of one",
-			rules.NameMax)
+			semaphore.NameMax)
 	}
 	answer, err := why.Explain(op.ctx, op.engine, who, q.Text)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/monitor"
 )
 
@@ -71,8 +71,8 @@ func hashDeep(sum uint64, v reflect.Value) uint64 {
 		return hashNext(sum, v.String())
 	case v.IsZero():
 		return hashNext(sum, 0)
-	case v.Type() == reflect.TypeFor[rules.BudgetStatus]():
-		budget := v.Interface().(rules.BudgetStatus)
+	case v.Type() == reflect.TypeFor[semaphore.BudgetStatus]():
+		budget := v.Interface().(semaphore.BudgetStatus)
 		budget.Refill = 0 // This changes only as time passes.
 		return hashNext(sum, budget)
 	case kind == reflect.Pointer:

@@ -13,7 +13,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cluster"
@@ -226,7 +226,7 @@ func queryFor(byTopic [][]*Watch) digestQuery {
 	for i, watches := range byTopic {
 		first := watches[0]
 		// A name that is too long could make the whole query too large. The empty name does not exist either.
-		if name := strings.TrimPrefix(first.topic, api.SemaphoreTopicPrefix); len(name) <= rules.NameMax {
+		if name := strings.TrimPrefix(first.topic, api.SemaphoreTopicPrefix); len(name) <= semaphore.NameMax {
 			q.Names[i] = name
 		}
 		if !slices.ContainsFunc(watches, func(w *Watch) bool { return w.digest != first.digest }) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
@@ -42,7 +42,7 @@ func NewBreak() *cobra.Command {
 
 // endCommand builds permitd revoke or permitd break. The command asks the user to confirm, and then calls end.
 func endCommand(
-	use string, end func(c *client.Client, ctx context.Context, semaphore, id, reason string) (client.LeaseInfo, error),
+	use string, end func(c *client.Client, ctx context.Context, name, id, reason string) (client.LeaseInfo, error),
 ) *cobra.Command {
 	r := &cli.Remote{}
 	var yes bool
@@ -111,21 +111,21 @@ var leaseID = regexp.MustCompile(`^[0-9a-z]{16}(\.|$)`)
 
 // explainWrongID rewords the error unknown_lease in place, if id is something else, such as a holder's name. The server
 // would suggest that the lease was lost.
-func explainWrongID(err error, semaphore, id string) {
+func explainWrongID(err error, name, id string) {
 	p, ok := errors.AsType[*client.Problem](err)
 	if ok && p.Kind == client.KindUnknownLease && !leaseID.MatchString(id) {
-		p.Detail = noSuchLease(semaphore, id)
+		p.Detail = noSuchLease(name, id)
 	}
 }
 
 // noSuchLease says where to find the right id. It leaves out the secret of a lease string.
-func noSuchLease(semaphore, id string) string {
+func noSuchLease(name, id string) string {
 	id, _, _ = strings.Cut(id, ".")
-	return fmt.Sprintf("%s has no lease %s; %s lists them with their ids", semaphore, id, cmdline.Format("ps", semaphore))
+	return fmt.Sprintf("%s has no lease %s; %s lists them with their ids", name, id, cmdline.Format("ps", name))
 }
 
 // printRevoked prints when the permits of a revoked lease are free at the latest, and how to have them sooner.
-func printRevoked(cmd *cobra.Command, l *client.LeaseInfo, semaphore, minHold string) {
+func printRevoked(cmd *cobra.Command, l *client.LeaseInfo, name, minHold string) {
 	out := cmd.OutOrStdout()
 	holder := parse.Printable(l.Holder)
 	if l.EndsInMS == nil { // Every revoked lease has an end, so this was a waiter.
@@ -142,41 +142,41 @@ func printRevoked(cmd *cobra.Command, l *client.LeaseInfo, semaphore, minHold st
 	left := max(cli.Millis(*l.EndsInMS), minHoldLeft).Truncate(time.Second) + time.Second
 	fmt.Fprintf(out, "Revoked the lease of %s.\n", holder)
 	fmt.Fprintf(out, "Its permits are free in %s at the latest.\n", parse.FormatDuration(left))
-	if l.Via == rules.ViaHTTP {
+	if l.Via == semaphore.ViaHTTP {
 		fmt.Fprintln(out, "A holder without a connection learns of the revoke only when it renews.")
 	}
 	if minHoldLeft <= 0 {
 		fmt.Fprintln(out, "A break frees the permits now, but exceeds the limit if the holder still works:")
-		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", semaphore, l.ID)))
+		fmt.Fprintln(out, " ", parse.Printable(cmdline.Format("break", name, l.ID)))
 		cli.RemindOfURL(cmd, "permitd break")
 	}
 }
 
 // holderQuestion returns the question that names the holder whose lease will end.
-func holderQuestion(ctx context.Context, c *client.Client, semaphore, id string) (string, error) {
+func holderQuestion(ctx context.Context, c *client.Client, name, id string) (string, error) {
 	// The id may be a whole lease string.
 	id, _, _ = strings.Cut(id, ".")
-	for l, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: semaphore}) {
+	for l, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: name}) {
 		if err != nil {
 			return "", err
 		}
 		if l.ID == id || (l.FirstID != "" && l.FirstID == id) {
 			return fmt.Sprintf("End the lease of %s at %s, who has had %s for %s?",
-				l.Holder, l.Address, semaphore, parse.FormatAge(cli.Millis(l.AgeMS))), nil
+				l.Holder, l.Address, name, parse.FormatAge(cli.Millis(l.AgeMS))), nil
 		}
 	}
-	return "", cli.ExitWith(cli.ExitUsage, errors.New(noSuchLease(semaphore, id)))
+	return "", cli.ExitWith(cli.ExitUsage, errors.New(noSuchLease(name, id)))
 }
 
 // waiterQuestion returns the question whether to remove the waiter id, or "" if it does not wait for the semaphore.
-func waiterQuestion(ctx context.Context, c *client.Client, semaphore, id string) string {
+func waiterQuestion(ctx context.Context, c *client.Client, name, id string) string {
 	// An error counts as no waiter. A server that is too old for this call cannot remove waiters either.
 	answer, _ := c.Why(ctx, id)
 	for _, e := range answer.Items {
 		w := e.Steps[0] // The first step of an explanation is the waiter itself.
-		if (w.ID == id || w.FirstID == id) && w.Permits[semaphore] > 0 {
+		if (w.ID == id || w.FirstID == id) && w.Permits[name] > 0 {
 			return fmt.Sprintf("Remove %s from the queue of %s, where it has waited for %s?",
-				parse.Printable(w.Holder), semaphore, parse.FormatAge(cli.Millis(w.WaitedMS)))
+				parse.Printable(w.Holder), name, parse.FormatAge(cli.Millis(w.WaitedMS)))
 		}
 	}
 	return ""
