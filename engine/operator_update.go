@@ -7,100 +7,98 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// This file has the changes that depend on the present definition. Say two operators each read the limit 5, and put 6.
-// One of the two changes is lost, and a Condition does not prevent that: if both are the same user, Put takes the
-// second for a retry of the first. So these calls read and write in one step of the leader's loop.
+// This file has the changes that depend on the current definition. Say two operators each read the limit 5, add 1, and
+// put 6. One increment is lost. Even a Condition does not prevent that if both are the same user, because Put then
+// treats the second call as a retry of the first. So these methods read and write in one step of the leader's loop.
 
-// Update is Put with the definition that next returns. present is the zero value if the semaphore does not exist. next
-// runs in the leader's loop, so it must be quick, and must not change what present.Definition points to. If next fails,
-// nothing is changed and Update returns that error.
+// putResult is what a Put or a PutTemplate has stored.
+type putResult[T any] struct {
+	stored  T
+	created bool
+}
+
+// Update is Put with the definition that modify returns. current is the zero value if the semaphore does not exist.
+// modify runs in the leader's loop, so it must be quick, and must not change what current.Definition points to. If
+// modify fails, nothing is changed and Update returns that error.
 func (e *Engine) Update(
-	ctx context.Context, name string, c Condition, by string, next func(present *Semaphore) (Definition, error),
+	ctx context.Context, name string, c Condition, by string, modify func(current *Semaphore) (Definition, error),
 ) (s Semaphore, created bool, err error) {
-	type put struct {
-		semaphore Semaphore
-		created   bool
-	}
-	p, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (p put, _ error) {
-		present, _ := l.state.Semaphore(now, name)
-		d, err := next(&present)
+	type result = putResult[Semaphore]
+	r, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (r result, _ error) {
+		current, _ := l.state.Semaphore(now, name)
+		d, err := modify(&current)
 		if err == nil {
-			p.semaphore, p.created, err = l.state.Put(now, time.Now(), name, d, c, by)
+			r.stored, r.created, err = l.state.Put(now, time.Now(), name, d, c, by)
 		}
-		return p, err
+		return r, err
 	})
-	return p.semaphore, p.created, err
+	return r.stored, r.created, err
 }
 
 // UpdateTemplate is to PutTemplate what Update is to Put.
 func (e *Engine) UpdateTemplate(
 	ctx context.Context, pattern string, c Condition, by string,
-	next func(present *semaphore.Template) (Definition, error),
+	modify func(current *semaphore.Template) (Definition, error),
 ) (t semaphore.Template, created bool, err error) {
-	type put struct {
-		template semaphore.Template
-		created  bool
-	}
-	p, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (p put, _ error) {
-		present, _ := l.state.Template(pattern)
-		d, err := next(&present)
+	type result = putResult[semaphore.Template]
+	r, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (r result, _ error) {
+		current, _ := l.state.Template(pattern)
+		d, err := modify(&current)
 		if err == nil {
-			p.template, p.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
+			r.stored, r.created, err = l.state.PutTemplate(now, time.Now(), pattern, d, c, by)
 		}
-		return p, err
+		return r, err
 	})
-	return p.template, p.created, err
+	return r.stored, r.created, err
 }
 
-// Pause pauses any semaphore, or resumes it if paused is false, and returns it as it was before and is afterwards. A
-// semaphore of a template goes on following it, as with SetPausedWith. Any other is declared, as with Put.
+// Pause pauses a semaphore, or resumes it if paused is false, and returns it as it was before and is afterwards. A
+// semaphore of a template keeps following that template, as with SetPausedWith. Any other is declared, as with Put.
 func (e *Engine) Pause(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (before, after Semaphore, err error) {
-	const keepIfDone = false
-	return e.pause(ctx, name, paused, reason, c, by, keepIfDone)
+	return e.pause(ctx, name, paused, reason, c, by, false /* skipIfSame */)
 }
 
-// EnsurePause is Pause, but leaves a semaphore alone that is paused or resumed already. So a pause keeps its reason.
+// EnsurePause is Pause, but changes nothing if the semaphore is in that state already. So a pause keeps its reason.
 func (e *Engine) EnsurePause(
 	ctx context.Context, name string, paused bool, reason, by string,
 ) (before, after Semaphore, err error) {
-	const keepIfDone = true
-	return e.pause(ctx, name, paused, reason, Condition{}, by, keepIfDone)
+	return e.pause(ctx, name, paused, reason, Condition{}, by, true /* skipIfSame */)
 }
 
 func (e *Engine) pause(
-	ctx context.Context, name string, paused bool, reason string, c Condition, by string, keepIfDone bool,
+	ctx context.Context, name string, paused bool, reason string, c Condition, by string, skipIfSame bool,
 ) (before, after Semaphore, err error) {
 	type change struct{ before, after Semaphore }
-	done, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (change, error) {
-		before, unknown := l.state.Semaphore(now, name)
-		if keepIfDone && before.Definition.Paused == paused {
-			return change{before, before}, unknown
+	r, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (change, error) {
+		before, lookupErr := l.state.Semaphore(now, name)
+		if skipIfSame && before.Definition.Paused == paused {
+			return change{before, before}, lookupErr
 		}
 		after, followsTemplate, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
 		if followsTemplate || err != nil {
 			return change{before, after}, err
 		}
-		if unknown != nil {
-			return change{}, unknown
+		if lookupErr != nil { // The semaphore does not exist, and Put would create it.
+			return change{}, lookupErr
 		}
 		after, _, err = l.state.Put(now, time.Now(), name, before.Definition.WithPause(paused, reason), c, by)
 		return change{before, after}, err
 	})
-	return done.before, done.after, err
+	return r.before, r.after, err
 }
 
-// Undeclare leaves a semaphore to the limit and the rate that its callers name; see semaphore.State.Undeclare. It
-// returns the semaphore as it was before, also if it refuses the change, and as it is afterwards.
+// Undeclare lets callers set a semaphore's limit and rate again; see semaphore.State.Undeclare. It returns the
+// semaphore as it was before and is afterwards. before is also set if the change is refused.
 func (e *Engine) Undeclare(
 	ctx context.Context, name string, c Condition, by string,
 ) (before, after Semaphore, err error) {
 	type change struct{ before, after Semaphore }
-	done, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (change, error) {
+	r, err := runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (change, error) {
 		before, _ := l.state.Semaphore(now, name)
 		after, err := l.state.Undeclare(now, time.Now(), name, c, by)
 		return change{before, after}, err
 	})
-	return done.before, done.after, err
+	return r.before, r.after, err
 }

@@ -103,7 +103,7 @@ func (s *State) charge(b *budget.Balance, r *request, p *Permits) {
 // (budget/prepay.go).
 func (r *request) storesOnlyBalances() bool {
 	recordsSlots := func(sem *semaphore) bool { return sem.def.MinHold > 0 || sem.pool.Named() }
-	return r.consumes && r.key.name == "" && r.group == nil && !slices.ContainsFunc(r.semaphores, recordsSlots)
+	return r.isConsume && r.key.name == "" && r.group == nil && !slices.ContainsFunc(r.semaphores, recordsSlots)
 }
 
 // prepaidBatch returns the earlier batch that has prepaid the consume r, for Event.Prepaid. It returns 0 if the answer

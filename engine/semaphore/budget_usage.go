@@ -71,7 +71,7 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 		s.correctCost(sem, r.lease, r.grantDate, &permits[i], u, refund)
 	}
 	s.unscheduleAndClone(r).Permits = permits
-	r.reported = true
+	r.usageReported = true
 }
 
 // refund gives back the whole cost of a lease whose grant never reached its caller.
@@ -106,7 +106,7 @@ func (s *State) mayReportLate(r *request) bool {
 	takenForExpired := r.endCause == EndReleased && s.now-r.lease.Granted > r.lease.TTL/2
 	lost := r.endCause == EndExpired || r.endCause == EndBroken || r.releasedByConnection || takenForExpired
 	takesUsage := func(sem *semaphore) bool { return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 }
-	return lost && !r.reported && slices.ContainsFunc(r.semaphores, takesUsage)
+	return lost && !r.usageReported && slices.ContainsFunc(r.semaphores, takesUsage)
 }
 
 // releaseEnded answers the release of a lease that has ended. The first report of usage still counts.

@@ -5,28 +5,27 @@ import (
 	"time"
 )
 
-// A caller that only polls has no call open when a permit gets free, so a waiter behind it would always get that
-// permit. With Acquire.Stay, its request goes on waiting between the calls, and is served like any other.
+// This file serves callers that poll. Such a caller usually has no acquire open when a permit becomes free, so a waiter
+// behind it would always get that permit. With Acquire.Stay, its request stays in the queue for that long after each
+// poll, and can be granted meanwhile. The lease is then "uncollected" until the next poll collects (receives) it.
 //
-// Say a script asks for db at 0 s, with a Stay of 60 s and a TTL of 10 minutes. Its call is refused, and its request is
-// now betweenPolls: it waits, but no caller listens. At 20 s a holder releases, and the request is granted. That
-// lease is Uncollected, and ends at 60 s. If the script calls again at 45 s, it collects the lease, whose 10 minutes
-// begin then. Otherwise the lease lapses at 60 s, and its cost is refunded.
+// Say a script asks for db at 0 s, with a Stay of 60 s and a TTL of 10 minutes. Its poll is refused, but its request
+// keeps waiting (waiter.betweenPolls). At 20 s a holder releases, and the request is granted. If the script polls again
+// at 45 s, it collects the lease, whose 10 minutes begin then. Otherwise the lease expires at 60 s, and is refunded.
 //
-// The time counts from the last call, and not from the grant. So a thousand callers that have died together hold the
-// queue up for one Stay, and not for a thousand.
+// The Stay counts from the last poll, and not from the grant. So a thousand callers that have died together block the
+// queue for one Stay, and not for a thousand.
 //
-// Invariant: nobody has been told of an uncollected lease. Only for that reason may it end before its time, as it does
-// after a revoke, a freeze or a newer request of its group. leaseRecord.Uncollected says how the invariant survives an
-// older leader.
+// Invariant: no caller knows of an uncollected lease. Only for that reason may it end early, as it does if it is
+// revoked or superseded, or its semaphore is paused. leaseRecord.Uncollected says how that holds with an older leader.
 
-// ReasonUncollected is the Ended.Reason of an uncollected lease that has expired because no call came for it.
+// ReasonUncollected is the Ended.Reason of an uncollected lease that has expired because no poll came for it.
 const ReasonUncollected = "its caller did not come back to collect it"
 
-// polls reports whether the latest call of the waiter r had a Stay.
+// polls reports whether the latest acquire of the waiter r had a Stay.
 func (r *request) polls() bool { return r.waiter.stay > 0 }
 
-// hasCaller reports whether a call waits for the answer to r, which must not have been granted.
+// hasCaller reports whether a caller waits for the answer to r, which must not have been granted.
 func (r *request) hasCaller() bool { return r.state != statePlaceKept && !r.waiter.betweenPolls }
 
 // validateStay is the part of Validate that concerns Stay.
@@ -36,7 +35,7 @@ func (a *Acquire) validateStay() error {
 		return nil
 	case a.Stay < StayMin || a.Stay > StayMax:
 		return invalid("stay", "must be %v to %v, not %v; poll more often than that", StayMin, StayMax, a.Stay)
-	case a.Key == "" || a.Key == a.Call.ID: // A library sends the ID of its call if its user has chosen no key.
+	case a.Key == "" || a.Key == a.Call.ID: // A library uses Call.ID as the key if its user has chosen none.
 		return invalid("stay", "needs a key that is the same in each call, such as the id of your job")
 	case a.Consume:
 		return invalid("stay", "cannot be combined with consume; send a wait, or acquire with stay and then release")
@@ -45,7 +44,7 @@ func (a *Acquire) validateStay() error {
 	case a.SupersedeHolders:
 		return invalid("stay", "cannot be combined with supersede_holders; send a wait, or only supersede")
 	case a.Supersede != "" && a.Stay > EndedKept:
-		// A superseded request that came back after it was forgotten would pass for the newest of its group.
+		// A superseded request that came back after it was forgotten would count as the newest of its group.
 		return invalid("stay",
 			"must be at most %v with supersede, not %v; poll more often than that", EndedKept, a.Stay)
 	}
@@ -53,7 +52,7 @@ func (a *Acquire) validateStay() error {
 }
 
 // checkStay refuses a Stay that is longer than the lease's TTL. So a caller that never comes back blocks permits no
-// longer than a holder that dies. The caller cannot know which TTL a policy sets, so after a policy Stay is only cut.
+// longer than a holder that dies. If a policy has set the TTL, which the caller cannot know, Stay is shortened instead.
 func checkStay(a *Acquire, semaphores []*semaphore) *Error {
 	if a.Stay == 0 || a.Weighed {
 		return nil
@@ -75,12 +74,12 @@ func (r *Refusal) setStay(stay time.Duration) {
 	}
 }
 
-// stayOn lets the waiter r, whose call is over, wait without a caller. It drops all that belonged to that call, so that
-// any call with the key can go on with r.
-func (s *State) stayOn(r *request) {
+// waitForNextPoll keeps r in the queue for its Stay, after a poll has ended. It resets all that belonged to that poll,
+// so that any caller with the key can continue the request.
+func (s *State) waitForNextPoll(r *request) {
 	r.waiter.betweenPolls = true
 	r.waiter.deadline = s.now + r.waiter.stay
-	// A failover forgets r, and a late attempt of this call must not take over from the next poll even then.
+	// A delayed attempt of this poll must not take over from the next poll, even after a failover has dropped r.
 	s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
 	r.lease.Kept = false
 	r.revocable = false
@@ -90,8 +89,8 @@ func (s *State) stayOn(r *request) {
 	s.setAlarm(&r.waiter.timeout, r.waiter.deadline)
 }
 
-// setCaller gives r what stayOn has dropped. The call a may come from another machine than the last, so the holder
-// changes too. The lease of r must not be published.
+// setCaller restores the fields that waitForNextPoll has reset. The poll a may come from another machine than the last
+// one, so the holder changes too. The lease of r must not be shared with callers yet.
 func (r *request) setCaller(a *Acquire) {
 	r.lease.Holder = a.Holder
 	r.lease.Kept = a.Keep
@@ -99,7 +98,7 @@ func (r *request) setCaller(a *Acquire) {
 	r.exclusion = exclusion{on: a.exclusive()}
 }
 
-// resumeStay makes a the present call of the waiter r, and gives r the Stay of a, which may be 0.
+// resumeStay makes the acquire a the caller of the waiter r, and applies its Stay, which may be 0.
 func (s *State) resumeStay(r *request, a *Acquire) {
 	if r.waiter.betweenPolls {
 		r.waiter.betweenPolls = false
@@ -107,7 +106,7 @@ func (s *State) resumeStay(r *request, a *Acquire) {
 		r.memory.Resize(a.Footprint())
 	}
 	stay := min(a.Stay, r.lease.TTL)
-	if stay == r.waiter.stay || r.waiter.supersedesHolders { // Only an earlier call can have set supersedesHolders.
+	if stay == r.waiter.stay || r.waiter.supersedesHolders { // A request that supersedes holders never polls.
 		return
 	}
 	for _, sem := range r.semaphores { // Pollers and other waiters are counted separately.
@@ -119,8 +118,8 @@ func (s *State) resumeStay(r *request, a *Acquire) {
 	}
 }
 
-// collect hands the uncollected lease of r to the call a, as if it were granted now. HoldMax and MinHold are about the
-// time of the work, so the lease gets a new time of grant, and the fence that goes with it.
+// collect hands the uncollected lease of r to the poll a, as if it were granted now. HoldMax and MinHold limit the
+// duration of the work, which begins only now. So the lease gets a new grant time, and with it a new fence.
 func (s *State) collect(r *request, a *Acquire) {
 	if a.ID != r.latestAcquireID {
 		s.setLatestAcquire(r, a)
@@ -142,8 +141,8 @@ func (s *State) collect(r *request, a *Acquire) {
 	s.emit(Event{ID: a.ID, Granted: &granted})
 }
 
-// noteCollected is called when a holder renews, attaches or releases the lease of r. If that lease is uncollected, a
-// loss of data has undone its collection. It is an ordinary lease from now on, since somebody may be working under it.
+// noteCollected is called when a holder renews, attaches or releases the lease of r. If that lease still counts as
+// uncollected, the write that marked it as collected was lost. Somebody may be working under it, so it is marked again.
 func (s *State) noteCollected(r *request) {
 	if r.lease.Uncollected {
 		s.unscheduleAndClone(r).Uncollected = false
@@ -152,9 +151,9 @@ func (s *State) noteCollected(r *request) {
 	}
 }
 
-// frozen reports whether an operator has paused a semaphore of the lease of r, or disabled one of its slots. A slot
-// counts as disabled if the semaphore lists its slots by name, and that one is not among them.
-func (r *request) frozen() bool {
+// pausedOrDisabled reports whether an operator has paused a semaphore of the lease of r, or disabled one of its slots.
+// A slot also counts as disabled if the semaphore lists its slots by name, and that slot is not among them.
+func (r *request) pausedOrDisabled() bool {
 	return slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
 		p := r.permits(sem)
 		lacksNames := sem.pool.Named() && len(p.SlotNames) == 0
@@ -162,15 +161,15 @@ func (r *request) frozen() bool {
 	})
 }
 
-// queueAgain ends the uncollected lease of r, which is frozen, and makes a new request of a at the old position of r.
-// A policy has to weigh that request only if its first decision was lost in a failover. queueAgain then changes nothing
-// and returns true, as Acquire does.
+// queueAgain handles a poll a that must not collect the lease of r, because r is pausedOrDisabled. It ends that lease,
+// and queues a at the old position of r. If a failover has lost what a policy decided for r, the policy must run again.
+// queueAgain then changes nothing and returns true, as Acquire does.
 func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	again := *a
 	again.Arrival = r.lease.arrival()
-	again.Told = Never
+	again.Told = Never // The leader then accepts Arrival, however old it is.
 	again.Stay = min(a.Stay, r.lease.TTL)
-	if r.formerWaiter != nil && r.fingerprint&weighedBit != 0 {
+	if r.formerWaiter != nil && r.fingerprint&weighedBit != 0 { // A policy has decided, and the decision is not lost.
 		r.copyPolicyDecision(&again)
 	}
 	if !again.Weighed && slices.ContainsFunc(r.semaphores, (*semaphore).hasPolicyOrShadow) {
@@ -179,7 +178,7 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
 	// The new request has the key of r, and may have its ID, so retire must keep nothing of r.
 	s.freeKey(r)
-	s.lapse(r, "a semaphore was paused or a slot was disabled before its caller came back")
+	s.expireEarly(r, "a semaphore was paused or a slot was disabled before its caller came back")
 	return s.acquireNew(&again)
 }
 
@@ -199,19 +198,18 @@ func (r *request) copyPolicyDecision(a *Acquire) {
 // arrival returns when the request for l first joined a queue. Unlike request.arrival, it survives every failover.
 func (l *Lease) arrival() time.Duration { return l.Granted - l.Waited }
 
-// lapse ends an uncollected lease before its time, as if it had expired. The reason is for the history.
-func (s *State) lapse(r *request, reason string) {
-	r.reason = reason
+// expireEarly ends an uncollected lease now, as if it had expired. The reason is shown in the history.
+func (s *State) expireEarly(r *request, reason string) {
+	r.endReason = reason
 	s.endLease(r, EndExpired)
 }
 
-// refundUncollected is called before an uncollected lease ends. Nobody has worked under it, so it costs nothing, and
-// its permits do not cool.
+// refundUncollected is called before an uncollected lease ends. Nobody has used the lease, so it costs nothing.
 func (s *State) refundUncollected(r *request, endCause string) {
-	if endCause == EndExpired && r.reason == "" {
-		r.reason = ReasonUncollected
+	if endCause == EndExpired && r.endReason == "" {
+		r.endReason = ReasonUncollected
 	}
-	r.undone = true
+	r.skipsMinHold = true
 	r.formerWaiter = nil
 	s.refund(r)
 }

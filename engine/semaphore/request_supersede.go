@@ -109,7 +109,7 @@ func (s *State) supersede(r *request) bool {
 	// The caller of an uncollected lease is still waiting, and must not start its work after r has.
 	previous, ok := g.members.GetAt(g.members.Len() - 2)
 	if ok && previous.r.state == stateHeld && previous.r.lease.Uncollected {
-		s.lapse(previous.r, g.supersededReason())
+		s.expireEarly(previous.r, g.supersededReason())
 	}
 	g.newest = r
 	return true
@@ -132,7 +132,7 @@ func (s *State) endWaiter(r *request, endCause, reason string, err *Error) {
 	s.stopAlarm(&r.waiter.timeout)
 	r.state = stateEnded
 	r.endCause = endCause
-	r.reason = reason
+	r.endReason = reason
 	r.endedAt = s.now
 	r.waiter = nil
 	r.lease = nil
@@ -222,7 +222,7 @@ func (s *State) supersedeHolders(r *request) {
 		if e.r.revocable && s.format >= storage.FormatRevoke {
 			s.revoke(e.r, r.group.supersededReason())
 		} else {
-			e.r.reason = r.group.supersededReason()
+			e.r.endReason = r.group.supersededReason()
 			s.endLease(e.r, EndBroken)
 		}
 	}

@@ -35,7 +35,7 @@ import (
 //	a later call has taken over from it (lease_ownership.go)      ErrSuperseded
 //	data was lost (Rest), and the holder has not renewed    no lease yet (withhold)
 //	or attached the lease since
-//	the lease is uncollected, and frozen (request_polling.go)          a new request, at the old position
+//	the lease is uncollected, and pausedOrDisabled          a new request, at the old position
 //	the lease is uncollected                                that lease, as if it were granted now
 //	the request is a lease                                  that lease; a new ID also renews it,
 //	                                                        and moves it to the new caller
@@ -94,7 +94,9 @@ func (s *State) findEnded(texts ...string) *request {
 	if !ok {
 		return nil
 	}
-	return &request{state: stateEnded, endCause: endings[t.Ending], fingerprint: uint64(t.Fingerprint)}
+	r := &request{state: stateEnded, requestEnd: requestEnd{endCause: endings[t.Ending]}}
+	r.fingerprint = uint64(t.Fingerprint)
+	return r
 }
 
 // answerRepetition answers a call that repeats r. Its cases are the rows of the table above. The result is that of
@@ -117,9 +119,9 @@ func (s *State) answerRepetition(r *request, a *Acquire) (needsPolicy bool) {
 	case r.isFormerAcquire(a.ID) || r.isDisplaced(a.Call) || r.isAttachedSince(a):
 		// The server or the client has sent the call again, and has yet to learn of the takeover.
 		s.fail(a.ID, r.takeoverError(a))
-	case r.state == stateHeld && s.recoveryPauseLeft() > 0 && !r.confirmed:
+	case r.state == stateHeld && s.recoveryPauseLeft() > 0 && !r.confirmedByHolder:
 		s.withhold(r, a)
-	case r.state == stateHeld && r.lease.Uncollected && r.frozen():
+	case r.state == stateHeld && r.lease.Uncollected && r.pausedOrDisabled():
 		return s.queueAgain(r, a)
 	case r.state == stateHeld && r.lease.Uncollected:
 		s.collect(r, a)
@@ -164,7 +166,7 @@ func (s *State) withhold(r *request, a *Acquire) {
 	sem := r.semaphores[0]
 	obstacle := Obstacle{Cause: CauseRecovering, Semaphore: sem.name}
 	arrival := s.arrivalOf(a)
-	if r.lease.Uncollected { // The lease may lapse during the pause, and its caller then needs its old position.
+	if r.lease.Uncollected { // The lease may expire during the pause, and its caller then needs its old position.
 		arrival = r.lease.arrival()
 	}
 	e := Event{ID: a.ID, Withheld: a.Wait > time.Nanosecond} // A wait that is used up is 1 ns, since 0 is a try.

@@ -56,7 +56,7 @@ func (s *State) retire(r *request) {
 		s.trimEnded(r)
 		return
 	}
-	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.reason != "")
+	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.endReason != "")
 	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
@@ -132,15 +132,16 @@ func (r *request) leaseEndedError() *Error {
 	case EndReleased, endConsumed, endConsumedOverLimit:
 		return &Error{Kind: ErrReleased.Kind, Detail: "the lease was released"}
 	case endSuperseded:
-		return supersededBy(r.reason)
+		return supersededBy(r.endReason)
 	case endRemoved:
-		return removedError(r.reason)
+		return removedError(r.endReason)
 	case EndExpired:
 		detail := "the lease was not renewed in time and has expired"
-		if r.reason != "" {
-			detail = "the lease has expired, because " + r.reason
+		if r.endReason != "" {
+			detail = "the lease has expired, because " + r.endReason
 		}
-		return &Error{Kind: ErrExpired.Kind, Reason: r.reason, Detail: detail + "; its permits may be held by others"}
+		detail += "; its permits may be held by others"
+		return &Error{Kind: ErrExpired.Kind, Reason: r.endReason, Detail: detail}
 	case EndDeleted:
 		return &Error{
 			Kind:   ErrBroken.Kind,
@@ -149,8 +150,8 @@ func (r *request) leaseEndedError() *Error {
 		}
 	}
 	detail := "the lease was broken by an operator"
-	if r.reason != "" {
-		detail += ": " + r.reason
+	if r.endReason != "" {
+		detail += ": " + r.endReason
 	}
-	return &Error{Kind: ErrBroken.Kind, Reason: r.reason, Detail: detail}
+	return &Error{Kind: ErrBroken.Kind, Reason: r.endReason, Detail: detail}
 }

@@ -313,8 +313,8 @@ func (s *State) countShareGrant(sem *semaphore, r *request, p *Permits) {
 		return
 	}
 	sh := ss.open(p.Share)
-	r.tagged = ss.budgetShort
-	if r.tagged {
+	r.advancedShareTag = ss.budgetShort
+	if r.advancedShareTag {
 		ss.advanceTag(sh, p, r.promoted())
 	}
 	ss.latest = turn{s.now, ss.latest.sequence + 1}

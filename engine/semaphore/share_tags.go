@@ -180,7 +180,7 @@ func (s *State) correctShare(sem *semaphore, l *Lease, p *Permits, charged map[s
 	s.chooseShareOrder(sem)
 	sh := ss.open(p.Share)
 	correction := sh.serviceTime(p.Weight, p.Cost) - sh.serviceTime(p.Weight, charged)
-	if r, held := sem.holders.Get(l.Fence); held && r.tagged {
+	if r, held := sem.holders.Get(l.Fence); held && r.advancedShareTag {
 		sh.tag = max(sh.tag, ss.floor) + correction
 	} else if correction > 0 && ss.budgetShort {
 		// The tag may not include the estimated cost, so a lower real cost gives nothing back. Outside a shortage the

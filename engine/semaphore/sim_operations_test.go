@@ -270,7 +270,7 @@ func (g *generator) goAway() {
 	r := g.dequeue(pick(g.random, g.waiting...).ID)
 	g.logStep("%s goes away", r.ID)
 	if r.Stay > 0 {
-		g.stayOn(r)
+		g.waitForNextPoll(r)
 	} else {
 		g.reserveIfPromoted(r)
 		g.away = append(g.away, r)

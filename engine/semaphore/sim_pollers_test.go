@@ -271,8 +271,8 @@ func (b *book) freezes(p Permits) bool {
 	})
 }
 
-// stayOn puts r, whose call is over, back in the queue.
-func (m *model) stayOn(r *modelRequest) {
+// waitForNextPoll puts r, whose call is over, back in the queue.
+func (m *model) waitForNextPoll(r *modelRequest) {
 	r.staysUntil = cmp.Or(r.staysUntil, m.now+r.Stay)
 	m.enqueue(r)
 }
@@ -294,7 +294,7 @@ func (m *model) checkPollRefusal(r *modelRequest, got *Refusal) {
 	if got.Stay != r.Stay || got.RetryAfter > r.Stay/2 || got.Arrival != r.Arrival {
 		m.Fatalf("%v got %+v, want its stay and its arrival, and at most half the stay as RetryAfter", r, got)
 	}
-	m.stayOn(r)
+	m.waitForNextPoll(r)
 }
 
 // checkWaiter compares what an operator sees of the poller r with the model.

@@ -67,7 +67,8 @@ func storedRecord(t *testing.T, r *request) *leaseRecord {
 func TestEveryFieldOfALeaseSurvivesStoring(t *testing.T) {
 	t.Parallel()
 	want := filled[Lease](t)
-	got := storedRecord(t, &request{id: want.ID, lease: want}).decoded(want.ID).r.lease
+	r := &request{requestIdentity: requestIdentity{id: want.ID}, lease: want}
+	got := storedRecord(t, r).decoded(want.ID).r.lease
 	onlyInGrants := cmpopts.IgnoreFields(Lease{}, "Replayed", "Report")
 	onlyInMemory := cmpopts.IgnoreFields(Lease{}, "FirstID")
 	if diff := cmp.Diff(want, got, onlyInGrants, onlyInMemory); diff != "" {
@@ -84,7 +85,8 @@ func TestEveryFieldThatIsAFlagOfALeaseIsStoredByItself(t *testing.T) {
 		}
 		lease := filled[Lease](t)
 		reflect.ValueOf(lease).Elem().FieldByIndex(field.Index).SetBool(false)
-		got := storedRecord(t, &request{id: lease.ID, lease: lease}).decoded(lease.ID).r.lease
+		r := &request{requestIdentity: requestIdentity{id: lease.ID}, lease: lease}
+		got := storedRecord(t, r).decoded(lease.ID).r.lease
 		if reflect.ValueOf(got).Elem().FieldByIndex(field.Index).Bool() {
 			t.Errorf("Lease.%s: got true after storing, want false", field.Name)
 		}
@@ -120,11 +122,12 @@ func TestEveryFieldOfARequestIsLoadedOrKnownToBeTransient(t *testing.T) {
 	t.Parallel()
 	setByRestoreRequest := []string{"memory", "group", "sequence"}
 	transient := []string{
-		"consumes", "reported", "releasedByConnection", "unfinished", "tagged", "undone", "unused",
-		"firstID", "waiter", "formerWaiter", "confirmed",
+		"isConsume", "usageReported", "releasedByConnection", "releasedUnfinished", "advancedShareTag", "skipsMinHold",
+		"grantUnused", "firstID", "waiter", "formerWaiter", "confirmedByHolder", "changed",
 	}
 	loaded := filled[leaseRecord](t).decoded("id").r
-	for field, value := range reflect.ValueOf(loaded).Elem().Fields() {
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[request]()) {
+		value := reflect.ValueOf(loaded).Elem().FieldByIndex(field.Index)
 		if value.IsZero() && !slices.Contains(slices.Concat(setByRestoreRequest, transient), field.Name) {
 			t.Errorf("request.%s is lost in a restart; store it in leaseRecord, or list it here as transient",
 				field.Name)

@@ -348,7 +348,7 @@ func (record *leaseRecord) set(r *request) {
 		Principal:   r.key.principal,
 		Fingerprint: r.fingerprint,
 		How:         r.endCause,
-		Reason:      r.reason,
+		Reason:      r.endReason,
 		EndedAt:     r.endedAt,
 	}
 	if r.latestAcquireID != r.id {

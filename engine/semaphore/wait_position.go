@@ -200,7 +200,7 @@ func (s *State) refuse(r *request, sem *semaphore) {
 	}
 	refusal.RetryAfter = max(refusal.RetryAfter, minWait)
 	refusal.setStay(r.waiter.stay)
-	if !r.consumes {
+	if !r.isConsume {
 		refusal.HeldBy = s.heldBy(sem, refusal.Obstacle)
 	}
 	s.noteRefusal(sem, r, refusal)
