@@ -13,31 +13,30 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// This file is a replica's side of the exchange with the leader. A leader can fail at any moment, and a client's
-// request must survive that. So the replica numbers each command, and remembers it until its final answer has come.
+// This file is a server's side of the exchange with the leader. A leader can fail at any moment, and a client's
+// request must survive that. So the server numbers each command, and remembers it until its final answer has come.
 //
 // Say a client may wait 30 s for db, and its acquire goes out as command 7. The leader answers "2 ahead", and dies 10 s
 // later. When the next leader is known, connect resends command 7 with a wait of 20 s and with the request's place in
-// line. The client notices nothing. The requests fail, with ErrNoLeader, only if there is no leader for
+// the queue. The client notices nothing. The requests fail, with ErrNoLeader, only if there is no leader for
 // noLeaderTimeout, or if the leader answers nothing for that long.
 
 const (
-	// pingEvery is how often a replica asks for the leader's clock.
+	// pingEvery is how often a server asks for the leader's clock.
 	pingEvery = time.Second
-	// renewAllWithin is how soon after a change of leader a replica has renewed all its leases, and so knows which have
-	// ended.
+	// renewAllWithin is how soon after a failover a server has renewed all its leases, and so knows which have ended.
 	renewAllWithin = 10 * time.Second
 )
 
 // link takes commands to the leader. Its method never blocks.
 type link interface{ command(command) }
 
-// clients tracks the requests of one replica's clients, and the commands that the leader has not answered yet.
+// clients tracks the requests of one server's clients, and the commands that the leader has not answered yet.
 type clients struct {
 	now    func() time.Duration
 	secret func() string
-	// answered is set by any answer of a leader except a place in line. watchContact clears it at each tick, and uses
-	// it for CutOff, which tells clients to use another replica. silentFor, in contrast, decides when requests fail.
+	// answered is set by any answer of a leader except a place in the queue. watchContact clears it at each tick, and
+	// uses it for CutOff, which sends clients to another server. silentFor, in contrast, decides when requests fail.
 	answered atomic.Bool
 
 	// mu guards the fields below. It is held while callbacks run.
@@ -50,15 +49,15 @@ type clients struct {
 	nextConnect chan struct{}
 	// disconnectedFor is how long link has been nil.
 	disconnectedFor time.Duration
-	// silentFor is how long this replica has been connected since the leader's last answer. Reconnecting within a term
+	// silentFor is how long this server has been connected since the leader's last answer. Reconnecting within a term
 	// does not reset it: on a network that drops only large packets, each new connection opens and then stalls.
 	silentFor time.Duration
-	// failed says that the replica has stopped for good, so that no leader will come. See Engine.Failed.
+	// failed says that the server has stopped for good, so that no leader will come. See Engine.Failed.
 	failed      bool
 	pingTimer   *time.Timer
 	closed      bool
 	leaderClock leaderClockBound
-	// committedClock is leaderClock as of the last answer that was not a place in line. See Engine.ShowClock.
+	// committedClock is leaderClock as of the last answer that was not a place in the queue. See Engine.ShowClock.
 	committedClock leaderClockBound
 	// sawPause says that the leader has announced a recovery pause over the current link.
 	sawPause bool
@@ -72,7 +71,7 @@ type clients struct {
 	disconnectSeq int64
 	// unanswered has the commands that wait for an answer, by their number.
 	unanswered map[int64]*sentCommand
-	// renewing has the requests whose leases this replica renews, by lease ID.
+	// renewing has the requests whose leases this server renews, by lease ID.
 	renewing map[string]*Request
 	renewals renewals
 	// memoryQuota limits the estimated bytes of the requests, by user.
@@ -174,7 +173,7 @@ func (c *clients) mayHaveSent(seq int64) bool {
 	return seq != 0 && (c.link != nil || seq <= c.disconnectSeq)
 }
 
-// awaitLeader waits until this replica is connected to a leader, or ctx ends.
+// awaitLeader waits until this server is connected to a leader, or ctx ends.
 func (c *clients) awaitLeader(ctx context.Context) error {
 	for {
 		c.mu.Lock()
@@ -192,7 +191,7 @@ func (c *clients) awaitLeader(ctx context.Context) error {
 	}
 }
 
-// leaderless reports whether this replica has given up on the leader. The caller holds mu.
+// leaderless reports whether this server has given up on the leader. The caller holds mu.
 func (c *clients) leaderless() bool {
 	return c.failed || max(c.disconnectedFor, c.silentFor) >= noLeaderTimeout
 }
@@ -239,7 +238,7 @@ func (c *clients) awaitPing(ping command, abort <-chan struct{}) (timedOut bool)
 	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	c.mu.Lock()
-	if c.term == 0 { // This replica has never had a leader, so there is nothing to wait for.
+	if c.term == 0 { // This server has never had a leader, so there is nothing to wait for.
 		cancel()
 	}
 	c.send(ping, func(*answer, error) { cancel() })
@@ -261,8 +260,7 @@ func (c *clients) close() {
 	c.endAll(ErrClosed)
 }
 
-// endAll fails all commands that somebody waits for, and all requests whose leases this replica renews. The caller
-// holds mu.
+// endAll fails all awaited commands, and all requests whose leases this server renews. The caller holds mu.
 func (c *clients) endAll(err error) {
 	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
 		sent := c.unanswered[n]
@@ -319,7 +317,7 @@ func (c *clients) handleAnswers(term int64, answers []answer) {
 			c.silentFor = 0
 			continue
 		}
-		// A place in line shows that commands get through, so it resets silentFor below. It does not set answered,
+		// A place in the queue shows that commands get through, so it resets silentFor below. It does not set answered,
 		// because even a leader that has lost its nodes, and can grant nothing, reports places.
 		if a.Waiting == nil {
 			c.answered.Store(true)
@@ -395,5 +393,5 @@ func (c *clients) leaseForClient(l *semaphore.Lease) *Lease {
 	return t
 }
 
-// validityMargin allows for the time that a lease takes from this replica to its holder.
+// validityMargin allows for the time that a lease takes from this server to its holder.
 const validityMargin = 250 * time.Millisecond

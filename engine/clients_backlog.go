@@ -1,7 +1,7 @@
 package engine
 
 // Many connections can read requests faster than the leader's one loop applies them, and everybody's renewals would
-// wait behind those requests. So a replica asks for a receipt now and then, which shows how far the loop has come.
+// wait behind those requests. So a server asks for a receipt now and then, which shows how far the loop has come.
 //
 // Say the commands 500, 1,000 and so on up to 3,000 have asked for receipts, and none has come. That is two too many,
 // so a connection that calls Backlog now is told to wait for the receipt of command 1,000. Later callers wait for the
@@ -30,7 +30,7 @@ type receipt struct {
 	applied chan struct{}
 }
 
-// Backlog returns nil if the leader keeps up with this replica's commands. Otherwise it returns a channel that is
+// Backlog returns nil if the leader keeps up with this server's commands. Otherwise it returns a channel that is
 // closed when the leader is within about 2,000 commands of those sent so far, or seems to be gone. A caller that makes
 // many requests without waiting for their answers should pause until then.
 func (e *Engine) Backlog() <-chan struct{} {
@@ -43,7 +43,7 @@ func (e *Engine) Backlog() <-chan struct{} {
 	return nil
 }
 
-// FarBehind reports whether the leader is about 6,000 commands or more behind this replica. While it is, a caller
+// FarBehind reports whether the leader is about 6,000 commands or more behind this server. While it is, a caller
 // should check Backlog after every request, and not only after a batch.
 func (e *Engine) FarBehind() bool {
 	c := &e.clients

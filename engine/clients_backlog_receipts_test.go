@@ -159,7 +159,7 @@ func TestTheLeadersOwnCallersKeepPausingWhileItsLoopIsBusy(t *testing.T) {
 	})
 }
 
-// A leader that has lost its nodes still sends receipts. Its replicas must tell their clients to use another.
+// A leader that has lost its nodes still sends receipts. Its followers must tell their clients to use another.
 func TestAReceiptIsNoAnswer(t *testing.T) {
 	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptLink) {
 		answers := 0

@@ -13,10 +13,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests cover edge cases of commands, which are the acquires, renewals, releases and cancels that a replica sends
+// These tests cover edge cases of commands, which are the acquires, renewals, releases and cancels that a server sends
 // to the leader. A consume is an acquire that only pays a cost.
 
-// A replica starts while its node is down, so it cannot know whether the storage format allows consumes. It must answer
+// A server starts while its node is down, so it cannot know whether the storage format allows consumes. It must answer
 // ErrNoLeader, after which a client retries, and not ErrUpgradeRequired.
 func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestACancelWithoutTheIDOfACallIsRefused(t *testing.T) {
 	})
 }
 
-// A leader that has lost its nodes still reports places in line, but can grant nothing.
+// A leader that has lost its nodes still reports places in the queue, but can grant nothing.
 func TestAPlaceInLineDoesNotCountAsContactWithTheLeader(t *testing.T) {
 	c := clients{now: newTestClock()}
 

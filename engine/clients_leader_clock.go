@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// This file has a replica's estimate of the leader's clock, and decides when holders may learn it.
+// This file has a server's estimate of the leader's clock, and decides when holders may learn it.
 //
 // A holder knows the end of its lease on the leader's clock, and converts that end again whenever it reads the clock. A
 // loss of data can set the clock back. Say a lease ends at 530 s, the nodes forget it at 500 s, and the next leader's
 // clock starts at 0. By that clock, the holder would trust its lease for 530 s, although the recovery pause lasts 30 s.
-// So a replica that learns of a pause first checks its leases, and only then shows the new clock.
+// So a server that learns of a pause first checks its leases, and only then shows the new clock.
 
 // leaderClockBound is an upper bound of the leader's clock. An answer may be read late, so the time in it is not
 // enough. Say a command is sent at 100 s on this machine's clock, and its answer shows 5,000 s. Then the leader is at
@@ -29,8 +29,8 @@ func (c *leaderClockBound) update(sent, now, leaderTime time.Duration) {
 	// The bound is too low if the leader is of another cluster, or if this machine's clock has stood still.
 	outdated := leaderTime > c.latest(now)
 	if outdated {
-		// The command may have waited in line for minutes. A bound from its own time would be minutes too high, and
-		// clients would think that their leases had ended.
+		// The command may have waited in the queue for minutes. A bound from its own time would be minutes too high,
+		// and clients would think that their leases had ended.
 		//
 		// Any instant before the leader made this answer gives a valid bound, and newestSent is such an instant. This
 		// answer exceeds the bound that covered all earlier answers, so it was made after them, and each of them was
@@ -64,7 +64,7 @@ func (e *Engine) Clock() time.Duration {
 // ShowClock calls show with Clock, for a holder that compares it with Lease.Clock. show runs like the onEvent of Ask, and
 // in order with those events.
 //
-// ShowClock blocks only at the start of a recovery pause, until each lease that this replica renews was reported as
+// ShowClock blocks only at the start of a recovery pause, until each lease that this server renews was reported as
 // renewed or has ended. If ctx ends meanwhile, show is not called.
 func (e *Engine) ShowClock(ctx context.Context, show func(clock time.Duration)) {
 	c := &e.clients
@@ -80,7 +80,7 @@ func (e *Engine) ShowClock(ctx context.Context, show func(clock time.Duration)) 
 		c.mu.Lock()
 	}
 	defer c.mu.Unlock()
-	// A place in line needs no commit, so it can bring the new clock before the leader has announced its pause.
+	// A place in the queue needs no commit, so it can bring the new clock before the leader has announced its pause.
 	now := c.now()
 	show(max(c.leaderClock.latest(now), c.committedClock.latest(now)))
 }

@@ -9,11 +9,11 @@ import (
 
 // Clients can send faster than the leader answers. So every command that a client causes is charged to
 // clients.memoryQuota or clients.inflightQuota until it is answered. That bounds all queues on its way: the unanswered
-// commands of its replica, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
+// commands of its server, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
 const (
-	// inflightMax limits the unanswered renewals, releases and attachments of one replica.
+	// inflightMax limits the unanswered renewals, releases and attachments of one server.
 	inflightMax = 100_000
-	// unsentAnswersMax limits the unsent answers for a replica. Beyond it the leader disconnects the replica, which
+	// unsentAnswersMax limits the unsent answers for a server. Beyond it the leader disconnects the server, which
 	// then resends its commands.
 	unsentAnswersMax = 500_000
 )
@@ -25,7 +25,7 @@ var errBacklog = &Error{
 
 // Quotas returns the use of the server's own resources, under three keys. "memory" is in estimated bytes, "balances" is
 // the part of that memory for the balances of budgets, and "semaphores" counts those that requests have created. A
-// replica that does not lead returns only the memory of its own clients' requests.
+// server that does not lead returns only the memory of its own clients' requests.
 func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 	read := func(l *leader, _ time.Duration) (map[string]semaphore.QuotaStatus, error) {
 		memory, semaphores := l.state.Quotas()
@@ -45,7 +45,7 @@ func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
 }
 
 // RateRoomUsed returns the users who are running out of room for names with a rate; see semaphore.State.RateRoomUsed.
-// A replica that does not lead returns none.
+// A server that does not lead returns none.
 func (e *Engine) RateRoomUsed(ctx context.Context) map[string]float64 {
 	byUser, _ := runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) (map[string]float64, error) {
 		return l.state.RateRoomUsed(now), nil
@@ -70,7 +70,7 @@ var ErrNodesFull = &Error{
 	Detail: "the Redis nodes are at their maxmemory; try again when leases have ended, or raise it",
 }
 
-// Full reports that this replica leads and refuses new requests with ErrNodesFull.
+// Full reports that this server leads and refuses new requests with ErrNodesFull.
 func (e *Engine) Full() bool {
 	l := leaderOf(e)
 	return l != nil && l.reign.Full()

@@ -87,7 +87,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 	}
 }
 
-// A client floods a replica whose leader is silent. An acquire counts as just over 2,000 bytes, so fewer than 50 fit
+// A client floods a server whose leader is silent. An acquire counts as just over 2,000 bytes, so fewer than 50 fit
 // into MaxBytes, and each adds a cancel. 40 renewals fill inflightQuota. The renewal of another lease must still be
 // admitted, from the reserve that a quota has beyond its limit.
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {

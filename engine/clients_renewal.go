@@ -13,7 +13,7 @@ const (
 	renewalLeadMax = 100 * time.Millisecond
 )
 
-// renewals is a heap of the leases that a replica renews, by when they are due. A timer for each lease would start a
+// renewals is a heap of the leases that a server renews, by when they are due. A timer for each lease would start a
 // goroutine for each, and after a failover all are due together. clients.mu guards it.
 //
 // Its times are those of Config.Now, which keeps running while the machine is suspended, because leases expire by that

@@ -21,7 +21,7 @@ func (l recordingLink) command(c command) {
 	}
 }
 
-// connectFakeLeader makes a replica resend its commands to a new recordingLink, and send its later ones there.
+// connectFakeLeader makes a server resend its commands to a new recordingLink, and send its later ones there.
 func connectFakeLeader(e *Engine) recordingLink {
 	l := make(recordingLink, 10)
 	e.clients.connect(l, e.clients.term)
@@ -48,7 +48,7 @@ func TestAResentAcquireHasTheRestOfItsWait(t *testing.T) {
 	})
 }
 
-// After a loss of data, the leader tells a replica to repeat an acquire under a new ID, with a minute of its wait left.
+// After a loss of data, the leader tells a server to repeat an acquire under a new ID, with a minute of its wait left.
 // The original wait of an hour must not begin again.
 func TestAnAcquireThatIsMadeAnewWaitsOnlyForWhatIsLeft(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestACancelledWaiterIsNotResentToTheNextLeader(t *testing.T) {
 	})
 }
 
-// A client attaches its lease again and again while the leader is silent. The replica must not queue all of that.
+// A client attaches its lease again and again while the leader is silent. The server must not queue all of that.
 func TestAttachmentsCountTowardsTheBacklog(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
@@ -114,7 +114,7 @@ func TestAGrantThatCameTooLateIsRefunded(t *testing.T) {
 	})
 }
 
-// A follower has lost the leader and the nodes. Its waiter must not hang, because another replica could serve it.
+// A follower has lost the leader and the nodes. Its waiter must not hang, because another server could serve it.
 func TestAFollowerWithoutALeaderStopsResending(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(1)
@@ -143,7 +143,7 @@ func TestAMissingFollowerStaysStoredWhileTheLeaderWaitsForItsCommands(t *testing
 		w.freeze(c)
 		leader.Close()
 		time.Sleep(peersConnectWithin / 2)
-		for range 2 { // Another replica connects and reconnects, which makes the leader store its followers.
+		for range 2 { // Another server connects and reconnects, which makes the leader store its followers.
 			connectPeer(b.Engine, "new")
 		}
 

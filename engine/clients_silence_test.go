@@ -58,7 +58,7 @@ func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing
 }
 
 // One thing happens each second for 12 s, which is longer than noLeaderTimeout. Only signs of progress may keep the
-// replica from giving up. A new connection to the same leader is no such sign, nor is the answer to its first ping.
+// server from giving up. A new connection to the same leader is no such sign, nor is the answer to its first ping.
 func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 	const term = 1 << 40 // It is later than the engine's own term, so the test's link replaces the real one.
 	receive := func(a answer) func(*clients) {

@@ -46,7 +46,7 @@ func TestAWaitEndsInTimeHoweverOftenTheLeaderChanges(t *testing.T) {
 	})
 }
 
-// A replica has given up on its leader, and fails 1,000 requests at once. It must queue no command for them, or a long
+// A server has given up on its leader, and fails 1,000 requests at once. It must queue no command for them, or a long
 // outage would use up its memory. The bound of 10 allows for the pings from the start of the outage.
 func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -238,7 +238,7 @@ func TestALeaseThatIsOverWhenTheNodesConfirmItIsNotGranted(t *testing.T) {
 	})
 }
 
-// Nothing takes the lock between open and the first ping, as on a replica that needs over a second to find a leader.
+// Nothing takes the lock between open and the first ping, as on a server that needs over a second to find a leader.
 // Only the race detector can see this test fail.
 func TestThePingBeforeTheFirstLeaderDoesNotRaceWithOpen(t *testing.T) {
 	t.Parallel()

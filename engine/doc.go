@@ -20,7 +20,7 @@
 // Without a policy, the first call of State.Acquire grants, refuses or queues the request. The server sets Config.Weigh
 // to the Host.Weigh of package policies.
 //
-// When a leader fails, each replica resends its unanswered commands to the next one. The invariants are stated at the
+// When a leader fails, each server resends its unanswered commands to the next one. The invariants are stated at the
 // type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, LIVENESS.md why it makes progress,
 // and RATIONALE.md the rejected alternatives.
 //

@@ -17,12 +17,12 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// network connects the replicas of a test.
+// network connects the servers of a test.
 type network struct {
 	mu       sync.Mutex
 	replicas map[string]*Engine
-	open     map[*pipe][2]string // open has the names of the two replicas of each connection.
-	muted    sync.Map            // muted has true for the names of replicas whose messages are held up.
+	open     map[*pipe][2]string // open has the names of the two servers of each connection.
+	muted    sync.Map            // muted has true for the names of servers whose messages are held up.
 }
 
 func newNetwork() *network {
@@ -67,7 +67,7 @@ func (p *pipe) Close() error {
 	return nil
 }
 
-// dial returns the Config.Dial of the replica named from. Each dial takes a random time of up to 100 ms.
+// dial returns the Config.Dial of the server named from. Each dial takes a random time of up to 100 ms.
 func (n *network) dial(from string) Dial {
 	return func(ctx context.Context, to string) (Conn, error) {
 		select {
@@ -91,7 +91,7 @@ func (n *network) dial(from string) Dial {
 	}
 }
 
-// route is a pipe between two replicas, which holds messages up while either replica is muted.
+// route is a pipe between two servers, which holds messages up while either server is muted.
 type route struct {
 	*pipe
 	network  *network
@@ -107,12 +107,12 @@ func (r route) Send(message []byte) error {
 
 func (n *network) mute(name string, muted bool) { n.muted.Store(name, muted) }
 
-// awaitUnmuted waits until neither replica is muted. It returns false if done is closed before that.
+// awaitUnmuted waits until neither server is muted. It returns false if done is closed before that.
 func (n *network) awaitUnmuted(from, to string, done <-chan struct{}) bool {
 	for {
 		fromMuted, _ := n.muted.Load(from)
 		toMuted, _ := n.muted.Load(to)
-		if fromMuted != true && toMuted != true { // The value is nil for a replica that was never muted.
+		if fromMuted != true && toMuted != true { // The value is nil for a server that was never muted.
 			return true
 		}
 		select {
@@ -123,7 +123,7 @@ func (n *network) awaitUnmuted(from, to string, done <-chan struct{}) bool {
 	}
 }
 
-// cut breaks the connections of a replica, and lets nobody reach it any more.
+// cut breaks the connections of a server, and lets nobody reach it any more.
 func (n *network) cut(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -136,7 +136,7 @@ func (n *network) cut(name string) {
 	}
 }
 
-// start opens a replica, and waits until it is ready. So the first replica that a test starts is the leader.
+// start opens a server, and waits until it is ready. So the first server that a test starts is the leader.
 func (n *network) start(t *testing.T, name string, nodes []Node, cfg Config) *Engine {
 	t.Helper()
 	cfg.Nodes, cfg.Announce, cfg.Dial = nodes, name, n.dial(name)
@@ -191,7 +191,7 @@ type countingLink struct{ commands atomic.Int32 }
 
 func (s *countingLink) command(command) { s.commands.Add(1) }
 
-// A slow dial to the leader of term 1 succeeds after the replica has connected to the leader of term 2. Neither that
+// A slow dial to the leader of term 1 succeeds after the server has connected to the leader of term 2. Neither that
 // connection nor its end may replace the newer one. The periodic ping shows where commands go.
 func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {

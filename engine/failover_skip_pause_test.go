@@ -37,12 +37,12 @@ func mustAcquire(t *testing.T, r *replica, name string, ttl time.Duration) Lease
 	return requestLease(r.Engine, request, notRenewed).awaitGrant(t)
 }
 
-// failOverToEmptyNode empties the only node, and gives the replicas 10 s to recover. That is twice as long as they
+// failOverToEmptyNode empties the only node, and gives the servers 10 s to recover. That is twice as long as they
 // wait for each other.
 func (w *world) failOverToEmptyNode() {
 	synctest.Wait() // A poll that is due now must not come between the next two calls.
 	w.nodes[0].Restart(quorum.Snapshot{})
-	// Without this extra connection, the first replica to come back would conclude that there are no other replicas.
+	// Without this extra connection, the first server to come back would conclude that there are no other servers.
 	_, _ = w.nodes[0].Connect(w.t.Context())
 	time.Sleep(10 * time.Second)
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The leader a still reaches the nodes, but no replica can dial it. In the second case, nobody can dial b either.
-// Within 15 s a reachable replica must lead, and it must still lead in the same term a minute later.
+// The leader a still reaches the nodes, but no server can dial it. In the second case, nobody can dial b either.
+// Within 15 s a reachable server must lead, and it must still lead in the same term a minute later.
 func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
 		testenv.VirtualTime(t, func(t *testing.T) {
@@ -130,7 +130,7 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			w := newWorld(t, 1)
 			killAndEmptyNodes := func(leader *replica) {
-				time.Sleep(time.Second) // The other replicas poll the nodes meanwhile.
+				time.Sleep(time.Second) // The other servers poll the nodes meanwhile.
 				w.kill(leader)
 				for _, node := range w.nodes {
 					node.Restart(quorum.Snapshot{})
@@ -185,7 +185,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 	})
 }
 
-// start opens a replica until the end of the test, and gives it the time to lead or to follow.
+// start opens a server until the end of the test, and gives it the time to lead or to follow.
 func (w *world) start(name string) *replica {
 	r := w.open(name)
 	w.t.Cleanup(r.Close)

@@ -351,7 +351,7 @@ func (r *recorder) flush() {
 }
 
 // windDown stores the whole history. The caller must end the reign next: from now on this leader leaves commands
-// unanswered, so that no more leases end, and the replicas repeat them to the next leader.
+// unanswered, so that no more leases end, and the servers repeat them to the next leader.
 func (l *leader) windDown() {
 	l.recorder.flush() // This stores most of the history while grants go on.
 	l.windingDown.Store(true)

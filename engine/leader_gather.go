@@ -10,15 +10,15 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Most waiters are not stored, so a new leader begins without them and the replicas resend them. If it granted at once,
-// the replica that reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in
+// Most waiters are not stored, so a new leader begins without them and the servers resend them. If it granted at once,
+// the server that reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in
 // which semaphores that had waiters grant nothing.
 //
 // Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c
 // connects, resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come
 // within peersConnectWithin, b goes on without it.
 
-// followersKey lists the replicas that are connected to the leader, so that the next one knows whose waiters to expect.
+// followersKey lists the servers that are connected to the leader, so that the next one knows whose waiters to expect.
 // It is stored from format 4 on.
 const followersKey = quorum.KeyFollowers
 
@@ -26,7 +26,7 @@ const followersKey = quorum.KeyFollowers
 const (
 	// reconnectElsewhere applies if there were followers. Clients could move to those during the election.
 	reconnectElsewhere = 50 * time.Millisecond
-	// reconnectHere applies if there was no other replica, so that clients are pausing between retries.
+	// reconnectHere applies if there was no other server, so that clients are pausing between retries.
 	reconnectHere = 150 * time.Millisecond
 )
 
@@ -39,7 +39,7 @@ type gathering struct {
 	tries       []*pendingAcquire // tries has the acquires without a wait, which are held back until the end.
 }
 
-// beginGathering is called with the state of the last leader in l.values. self is the ID of this replica.
+// beginGathering is called with the state of the last leader in l.values. self is the ID of this server.
 func (l *leader) beginGathering(self string) {
 	if l.reign.Format() < storage.FormatFollowers {
 		return

@@ -104,7 +104,7 @@ func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) 
 	})
 }
 
-// A lease has moved to another replica, and is revoked there. The old replica has missed the move. If it adopted the
+// A lease has moved to another server, and is revoked there. The old server has missed the move. If it adopted the
 // new Attach number from the revocation, its client could release the permit while the new holder still works.
 func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -122,8 +122,8 @@ func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 	})
 }
 
-// A revoked lease is no longer renewed, and is broken while its replica hears nothing. Its permit is free from then
-// on, so the replica must ask about the lease when it reconnects.
+// A revoked lease is no longer renewed, and is broken while its server hears nothing. Its permit is free from then
+// on, so the server must ask about the lease when it reconnects.
 func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
@@ -133,7 +133,7 @@ func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T)
 		lease := holder.awaitGrant(t)
 		testenv.NoError(t, errorOf(e.RevokeIf(t.Context(), "db", lease.ID, "", unguarded)))
 		time.Sleep(request.TTL / 2) // The last scheduled renewal passes.
-		// Have the leader report the break to a peer that drops all answers, and not to the holder's replica.
+		// Have the leader report the break to a peer that drops all answers, and not to the holder's server.
 		l := leaderOf(e)
 		deaf := &peer{serverID: "deaf", send: func([]answer) {}, disconnect: func() {}}
 		l.addPeer(deaf)
@@ -191,7 +191,7 @@ func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 	})
 }
 
-// The signing secret is rotated while a replica checks a signature against its earlier copy of the secrets, a keyring.
+// The signing secret is rotated while a server checks a signature against its earlier copy of the secrets, a keyring.
 // The signature may have been made with the new secret, so a mismatch must not be final.
 func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -206,7 +206,7 @@ func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
 	})
 }
 
-// The reign ends while FinishUpgrade waits for the other replicas. The operator must be sent to the next leader.
+// The reign ends while FinishUpgrade waits for the other servers. The operator must be sent to the next leader.
 func TestAnUpgradeFailsIfTheReignEndsFirst(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		// The first vote marks the node as being in storage format 3, so that there is an upgrade to finish.

@@ -2,16 +2,16 @@ package engine
 
 import "time"
 
-// peer is a replica whose clients the leader serves. The leader's own replica is a peer, too.
+// peer is a server whose clients the leader serves. The leader is its own peer, too.
 type peer struct {
-	serverID     string         // serverID is the peer's name, or "" for the leader's own replica.
+	serverID     string         // serverID is the peer's name, or "" for the leader itself.
 	send         func([]answer) // send passes answers to the peer. It never blocks.
 	disconnect   func()         // disconnect ends the peer's connection.
 	newestFormat int            // newestFormat is the newest format that the peer's release knows. leader.mu guards it.
 }
 
-// addPeer begins to serve a peer. An earlier connection of the same replica is cut, and commands that still arrive on
-// it are ignored. The replica resends those commands over the new connection.
+// addPeer begins to serve a peer. An earlier connection of the same server is cut, and commands that still arrive on
+// it are ignored. The server resends those commands over the new connection.
 func (l *leader) addPeer(p *peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -32,7 +32,7 @@ func (l *leader) addPeer(p *peer) {
 	l.wakeUp()
 }
 
-// removePeer stops serving a peer. Its clients' places in line are kept for semaphore.PlaceKept, in case it reconnects.
+// removePeer stops serving a peer. Its waiters' places are kept for semaphore.PlaceKept, in case it reconnects.
 func (l *leader) removePeer(p *peer) {
 	l.mu.Lock()
 	delete(l.peers, p)
@@ -54,7 +54,7 @@ func (l *leader) removePeer(p *peer) {
 	}})
 }
 
-// ConnectedReplicas counts the leader and the followers that are connected to it. It is 0 on other replicas.
+// ConnectedReplicas counts the leader and the followers that are connected to it. It is 0 on other servers.
 func (e *Engine) ConnectedReplicas() int {
 	l := leaderOf(e)
 	if l == nil {
@@ -66,9 +66,9 @@ func (e *Engine) ConnectedReplicas() int {
 }
 
 // reportPeers records on the nodes whether this leader has no followers connected. If that lasts, the leader may be
-// unreachable, and another replica takes over. The caller holds mu.
+// unreachable, and another server takes over. The caller holds mu.
 func (l *leader) reportPeers() {
 	if l.cfg.Dial != nil {
-		l.reign.SetSolo(len(l.peers) == 1) // The leader's own replica is always a peer.
+		l.reign.SetSolo(len(l.peers) == 1) // The leader is always its own peer.
 	}
 }

@@ -73,7 +73,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 	})
 }
 
-// Somebody authenticates as a replica with a leaked secret, just before that secret is replaced.
+// Somebody authenticates as a server with a leaked secret, just before that secret is replaced.
 func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
@@ -111,7 +111,7 @@ func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
 			}
 		}
 
-		// An old leader would take a consume for an acquire, and leak its lease. So the replica refuses it by itself.
+		// An old leader would take a consume for an acquire, and leak its lease. So the server refuses it by itself.
 		e.clients.connect(&countingLink{}, e.clients.term)
 		event := requestLease(e, consumeRequest("api", 1), notRenewed).lastEvent()
 		if !errors.Is(event.Failed, semaphore.ErrUpgradeRequired) {
@@ -120,7 +120,7 @@ func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
 	})
 }
 
-// A user's requests pass a follower and the leader, and only one of the two is short of memory. That replica "freezes"
+// A user's requests pass a follower and the leader, and only one of the two is short of memory. That server "freezes"
 // the user, who may then take no more memory.
 func TestEitherReplicaWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {

@@ -54,7 +54,7 @@ func TestARequestThatIsCancelledWhileItsPolicyRunsHoldsNothing(t *testing.T) {
 	})
 }
 
-// A replica reconnects and resends a request whose policy still runs. The first run allows the request, and the second
+// A server reconnects and resends a request whose policy still runs. The first run allows the request, and the second
 // denies it. Only the second may count.
 func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {

@@ -36,7 +36,7 @@ func consumeRequest(name string, cost int64) Acquire {
 }
 
 // The node falls silent just after a prepayment. Consumes must be answered for the 100 ms that are paid, and no longer,
-// because another replica may lead by then.
+// because another server may lead by then.
 func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire := quorumtest.NewWire(newMemoryNodes(1)[0])
@@ -63,7 +63,7 @@ func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
 	})
 }
 
-// Callers consume busy rates through all replicas, with slow nodes, while replicas are killed, frozen and cut off. With
+// Callers consume busy rates through all servers, with slow nodes, while servers are killed, frozen and cut off. With
 // each answer, a majority of the nodes must have stored the cost of all consumes that were answered so far. Otherwise
 // the next leader could hand out the same tokens again.
 func TestSimulationOfBusyRates(t *testing.T) {

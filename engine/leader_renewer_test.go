@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// keptLease is a lease of db that the follower was granted. Its keeper is the replica that renews it.
+// keptLease is a lease of db that the follower was granted. Its keeper is the server that renews it.
 type keptLease struct {
 	network *network
 	leader  *Engine
@@ -18,7 +18,7 @@ type keptLease struct {
 	acquire *Acquire // acquire is the request that got the lease.
 	holder  client   // holder has the events of the present keeper.
 
-	bystander         *peer // bystander is a further replica, which does not renew the lease.
+	bystander         *peer // bystander is a further server, which does not renew the lease.
 	bystanderNotified atomic.Bool
 }
 
@@ -40,7 +40,7 @@ func newKeptLease(t *testing.T) *keptLease {
 	return k
 }
 
-// attachAtLeader makes the leader's own replica the keeper.
+// attachAtLeader makes the leader itself the keeper.
 func (k *keptLease) attachAtLeader(t *testing.T) {
 	t.Helper()
 	events := make(chan Event, 10)
@@ -49,13 +49,13 @@ func (k *keptLease) attachAtLeader(t *testing.T) {
 	k.holder.awaitGrant(t)
 }
 
-// An operator breaks a lease. The leader notifies only the keeper if it knows which replica that is, and all replicas
+// An operator breaks a lease. The leader notifies only the keeper if it knows which server that is, and all servers
 // otherwise. If it notified the wrong one, the holder would go on working until its next renewal.
 func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		setUp func(*testing.T, *keptLease)
-		// mayBroadcast is set if the leader no longer knows the keeper, and so notifies all replicas.
+		// mayBroadcast is set if the leader no longer knows the keeper, and so notifies all servers.
 		mayBroadcast bool
 	}{
 		{name: "as granted", setUp: func(*testing.T, *keptLease) {}},
@@ -68,7 +68,7 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 		}},
 		{name: "attached before a replay", mayBroadcast: true, setUp: func(t *testing.T, k *keptLease) {
 			k.attachAtLeader(t)
-			// The original acquire arrives again, from another replica. That must not make its sender the keeper.
+			// The original acquire arrives again, from another server. That must not make its sender the keeper.
 			leaderOf(k.leader).enqueue(k.bystander, command{N: 1, Acquire: k.acquire})
 		}},
 	} {

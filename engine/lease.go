@@ -7,7 +7,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// This file releases and renews a lease by its lease string. That works on any replica, and needs no Request.
+// This file releases and renews a lease by its lease string. That works on any server, and needs no Request.
 
 // Release releases a lease except for keepPermits of its permits, so 0 releases all. secret is its Lease.Secret.
 // semaphoreName must be one of the lease's semaphores, or "" to skip that check. Repeating the call returns the same

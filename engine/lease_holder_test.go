@@ -53,7 +53,7 @@ func TestTheEstimateOfTheLeadersClockFollowsAClusterThatIsFurther(t *testing.T) 
 	}
 }
 
-// A client moves its lease to a new connection. The old connection ends before its replica has heard of the move.
+// A client moves its lease to a new connection. The old connection ends before its server has heard of the move.
 func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -73,7 +73,7 @@ func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
 	})
 }
 
-// A lease moves to a new request on the same replica, and then the old request is cancelled. Both have the same lease
+// A lease moves to a new request on the same server, and then the old request is cancelled. Both have the same lease
 // ID, but the cancel must not remove the new request from clients.renewing, where notices of the leader find it.
 func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -161,7 +161,7 @@ func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
 	})
 }
 
-// A closed engine renews and grants nothing. Its clients must hear that, so that they can turn to another replica.
+// A closed engine renews and grants nothing. Its clients must hear that, so that they can turn to another server.
 func TestCloseEndsHoldersWaitersAndLaterRequests(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})

@@ -7,7 +7,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The leader revokes a lease, and stops before the holder's replica has heard of that. The next leader must tell the
+// The leader revokes a lease, and stops before the holder's server has heard of that. The next leader must tell the
 // holder. This holder never releases and may still be working, so the waiter must get the permit only after the TTL.
 func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {

@@ -303,7 +303,7 @@ func TestATryIsNeverRefusedWhilePermitsAreFree(t *testing.T) {
 	})
 }
 
-// Ten clients on two replicas compete for one permit, and cancel at random moments, so that cancels cross grants. The
+// Ten clients on two servers compete for one permit, and cancel at random moments, so that cancels cross grants. The
 // leases have no TTL, so a leaked permit is still taken at the end.
 func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
@@ -366,7 +366,7 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 	})
 }
 
-// The replica that renews many leases goes away, and all holders attach their leases to another replica at once. Each
+// The server that renews many leases goes away, and all holders attach their leases to another server at once. Each
 // must keep its ID and fence, and be renewed from then on.
 func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {

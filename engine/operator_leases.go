@@ -11,7 +11,7 @@ import (
 // This file lets operators end other people's leases, and remove or promote their waiters.
 
 // Guard is asked about each lease that an operator is about to end or promote, in the same step of the leader's loop.
-// It must be quick, and must not change the lease. For a request in line, it gets a lease without a Fence. If it
+// It must be quick, and must not change the lease. For a request in the queue, it gets a lease without a Fence. If it
 // returns an error, nothing changes and the operator gets that error.
 type Guard func(*semaphore.Lease) error
 
@@ -49,7 +49,7 @@ func (e *Engine) BreakIf(ctx context.Context, semaphoreName, id, reason string, 
 	})
 }
 
-// RevokeIf tells the holder of a lease to stop and renews it no more, or removes a request from the line, if guard
+// RevokeIf tells the holder of a lease to stop and renews it no more, or removes a request from the queue, if guard
 // allows it. See semaphore.State.Revoke.
 func (e *Engine) RevokeIf(ctx context.Context, semaphoreName, id, reason string, guard Guard) (LeaseInfo, error) {
 	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (LeaseInfo, error) {

@@ -32,7 +32,7 @@ func askOnce(e *Engine, a Acquire, place string) Event {
 	return <-outcome
 }
 
-// Six pollers and six waiters arrive in turns, and each poll goes to another replica. In the second case the leader is
+// Six pollers and six waiters arrive in turns, and each poll goes to another server. In the second case the leader is
 // killed while they all wait, so the pollers need their places.
 func TestPollersAndWaitersAreServedInTheOrderOfTheirArrival(t *testing.T) {
 	for _, killLeader := range []bool{false, true} {
@@ -139,7 +139,7 @@ func TestTheMetricsAndTheHistoryTellWhatBecameOfPollers(t *testing.T) {
 	})
 }
 
-// A leader of release 0.15 sends the weighed request back without its stay. The replica must not resend it like that.
+// A leader of release 0.15 sends the weighed request back without its stay. The server must not resend it like that.
 func TestAReplicaRemembersTheStayThatAnOlderLeaderDrops(t *testing.T) {
 	a := pollRequest("job", time.Minute)
 	r := &Request{clients: &clients{}, acquire: &a}

@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Snapshot returns a copy of the committed state, for quorum.WriteBackup. It fails with ErrNotLeader on other replicas.
+// Snapshot returns a copy of the committed state, for quorum.WriteBackup. It fails with ErrNotLeader on other servers.
 func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
 	return runOnLeader(ctx, e, waitForCommit, func(l *leader, _ time.Duration) (quorum.Image, error) {
 		return l.reign.Snapshot(), nil

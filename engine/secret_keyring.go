@@ -24,8 +24,8 @@ type keyring string
 
 func (e *Engine) keyring() keyring { return keyring(e.quorum.Secret()) }
 
-// mayBeOutdated reports whether the leader may have a newer secret than k. A replica can connect to the leader only
-// with the newest secret, so the present keyring of a connected replica is up to date.
+// mayBeOutdated reports whether the leader may have a newer secret than k. A server can connect to the leader only
+// with the newest secret, so the present keyring of a connected server is up to date.
 func (e *Engine) mayBeOutdated(k keyring) bool {
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
@@ -38,7 +38,7 @@ func (k keyring) current() string {
 }
 
 // all yields each secret with its last fence, which is 0 for the current secret. It yields nothing if k is empty, as it
-// is until the replica has read the secret from the nodes.
+// is until the server has read the secret from the nodes.
 func (k keyring) all() iter.Seq2[string, int64] {
 	return func(yield func(string, int64) bool) {
 		for entry := range strings.SplitSeq(string(k), ",") {

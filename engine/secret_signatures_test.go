@@ -12,7 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// requestAtPlace is like requestLease for a request that takes up a place in line.
+// requestAtPlace is like requestLease for a request that takes up a place in the queue.
 func requestAtPlace(e *Engine, a Acquire, place string) client {
 	events := make(chan Event, 100)
 	return client{e.Ask(a, place, notRenewed, func(event Event) { events <- event }), events}
@@ -63,8 +63,8 @@ func TestOnlyAGenuinePlaceOfThePresentSecretGetsAhead(t *testing.T) {
 	})
 }
 
-// A replica starts while its node is down, so its secret is still empty. Anybody can sign with the empty secret. But
-// the replica must not call a signature invalid either, because a holder would then give up a good lease.
+// A server starts while its node is down, so its secret is still empty. Anybody can sign with the empty secret. But
+// the server must not call a signature invalid either, because a holder would then give up a good lease.
 func TestAReplicaWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
@@ -82,7 +82,7 @@ func TestAReplicaWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 		if !e.SecretMayBeOld() {
 			t.Error("SecretMayBeOld is false, want true")
 		}
-		synctest.Wait() // The replica now hangs in a call of the node, so no election can overtake the requests below.
+		synctest.Wait() // The server now hangs in a call of the node, so no election can overtake the requests below.
 		wire.Set(nil)   // No request may wait for the leader that is elected next.
 		if _, err := e.Renew(t.Context(), "", leaseString("", "id"), 0); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Renew: got %v, want ErrNoLeader", err)

@@ -16,8 +16,8 @@ import (
 
 var simSeeds = testenv.SeedFlags("./engine", 1, testenv.Seeds(30))
 
-// The simulation runs three replicas on three nodes in virtual time. Clients take permits over all replicas while nodes
-// are emptied, restarted from old snapshots and cut off, and replicas are killed, restarted, frozen and cut off. Leases
+// The simulation runs three servers on three nodes in virtual time. Clients take permits over all servers while nodes
+// are emptied, restarted from old snapshots and cut off, and servers are killed, restarted, frozen and cut off. Leases
 // that clients may still trust must never share a slot. After the faults, grants must resume, and no permit may leak.
 func TestSimulation(t *testing.T) {
 	testenv.Long(t)
@@ -44,7 +44,7 @@ type world struct {
 	network *network
 	now     func() time.Duration
 	latency func() time.Duration // latency, if set, returns the delay of a healthy connection to a node.
-	// delayAcquires is the Config.DelayAcquires of new replicas.
+	// delayAcquires is the Config.DelayAcquires of new servers.
 	delayAcquires func() <-chan struct{}
 
 	mu       sync.Mutex // mu guards the fields below.
@@ -55,7 +55,7 @@ type world struct {
 	grants   int
 }
 
-// replica is one engine. Its wires are its connections to the nodes, into which a test injects faults.
+// replica is one server. Its wires are its connections to the nodes, into which a test injects faults.
 type replica struct {
 	*Engine
 	name  string
@@ -144,8 +144,8 @@ func (w *world) random(most time.Duration) time.Duration {
 // pick returns a random number from 0 to n-1.
 func (w *world) pick(n int) int { return int(w.random(time.Duration(n))) }
 
-// injectFault does one random thing. Of 14 chances, 5 harm a node or a connection to it, 4 heal a replica, and 5 harm a
-// replica. n and closing are for failReplica.
+// injectFault does one random thing. Of 14 chances, 5 harm a node or a connection to it, 4 heal a server, and 5 harm a
+// server. n and closing are for failReplica.
 func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	node := w.nodes[w.pick(3)]
 	i := w.pick(3)
@@ -160,7 +160,7 @@ func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 		node.Restart(old)
 	case 3:
 		node.DeleteKey(semaphoreKey(1 + w.pick(simSemaphores)))
-	case 4: // A replica loses its connection to one node.
+	case 4: // A server loses its connection to one node.
 		w.replicas[i].wires[w.pick(3)].Set(quorumtest.Silence)
 	case 5, 6, 7, 8:
 		w.heal(w.replicas[i])
@@ -169,17 +169,17 @@ func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	}
 }
 
-// failReplica makes replica i fail in a random way. n numbers the fault, and makes the name of a replacement unique. A
-// replaced replica shuts down in the background, in the group closing.
+// failReplica makes server i fail in a random way. n numbers the fault, and makes the name of a replacement unique. A
+// replaced server shuts down in the background, in the group closing.
 func (w *world) failReplica(i, n int, closing *sync.WaitGroup) {
 	switch w.pick(5) {
 	case 0:
 		w.freeze(w.replicas[i])
-	case 1: // The replica is cut off from the other replicas.
+	case 1: // The server is cut off from the other servers.
 		w.network.mute(w.replicas[i].name, true)
-	case 2: // The replica is cut off from all nodes.
+	case 2: // The server is cut off from all nodes.
 		w.replicas[i].setNodeFault(quorumtest.Silence)
-	case 3, 4: // The replica is stopped or killed, and a new one takes its place.
+	case 3, 4: // The server is stopped or killed, and a new one takes its place.
 		old := w.replicas[i]
 		if w.pick(2) == 0 {
 			old.Close()
@@ -206,13 +206,13 @@ func slowBy(latency time.Duration) quorumtest.Fault {
 	}
 }
 
-// kill makes a replica look dead: it reaches no node, its connections break, and dials to it are refused.
+// kill makes a server look dead: it reaches no node, its connections break, and dials to it are refused.
 func (w *world) kill(r *replica) {
 	r.setNodeFault(quorumtest.Silence)
 	w.network.cut(r.name)
 }
 
-// freeze makes a replica look suspended: its connections stay open, but nothing passes until heal.
+// freeze makes a server look suspended: its connections stay open, but nothing passes until heal.
 func (w *world) freeze(r *replica) {
 	r.setNodeFault(quorumtest.Silence)
 	w.network.mute(r.name, true)
@@ -237,7 +237,7 @@ func (w *world) healAll() {
 func semaphoreKey(n int) string { return fmt.Sprintf("s/s%d", n) }
 
 // runClient acquires, holds and releases permits until ctx ends. Like the client libraries, it gives each request a
-// key, and repeats the request at any replica if the answer is lost. A third of the requests poll with a Stay.
+// key, and repeats the request at any server if the answer is lost. A third of the requests poll with a Stay.
 func (w *world) runClient(ctx context.Context) {
 	for ctx.Err() == nil {
 		n := 1 + w.pick(simSemaphores) // n is both the number and the limit of the semaphore.
@@ -252,13 +252,13 @@ func (w *world) runClient(ctx context.Context) {
 			a.Wait = time.Duration(w.pick(2)) * time.Second
 		}
 		endLostCall := func() {}
-		if w.pick(3) == 0 { // The answer to a first call is lost, and its replica notices that late.
+		if w.pick(3) == 0 { // The answer to a first call is lost, and its server notices that late.
 			endLostCall = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
 			time.Sleep(w.random(time.Second))
 		}
 		e := w.anyReplica()
 		r, lease := w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
-		// A poller asks again at any replica. Now and then it is too late, or never comes back.
+		// A poller asks again at any server. Now and then it is too late, or never comes back.
 		for a.Stay > 0 && lease == nil && ctx.Err() == nil && w.pick(10) > 0 {
 			time.Sleep(w.random(a.Stay + a.Stay/10))
 			e = w.anyReplica()

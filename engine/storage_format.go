@@ -27,19 +27,19 @@ const (
 	FormatLenientConfig = storage.FormatLenientConfig
 )
 
-// peersConnectWithin is how long after an election every running replica has connected to the new leader.
+// peersConnectWithin is how long after an election every running server has connected to the new leader.
 const peersConnectWithin = 2 * time.Second
 
-// version opens every connection to a leader. Messages are versioned by the storage format. A replica that sends no
+// version opens every connection to a leader. Messages are versioned by the storage format. A server that sends no
 // version is taken to know format 2.
 type version struct {
-	// Format is the format of the messages that follow: the cluster's, as the replica sees it.
+	// Format is the format of the messages that follow: the cluster's, as the server sees it.
 	Format int `json:"format"`
-	// Newest is the newest format that the replica's release knows.
+	// Newest is the newest format that the server's release knows.
 	Newest int `json:"newest"`
 }
 
-// Format returns the cluster's storage format, on any replica; 0 until a node has shown it. A cluster stays below
+// Format returns the cluster's storage format, on any server; 0 until a node has shown it. A cluster stays below
 // quorum.NewestFormat until FinishUpgrade.
 func (e *Engine) Format() int { return e.quorum.Format() }
 
@@ -48,8 +48,8 @@ func (e *Engine) Format() int { return e.quorum.Format() }
 func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
 // FinishUpgrade switches the cluster to the newest storage format, after which older releases cannot use it. It returns
-// once a leader serves in that format. It fails with ErrNotLeader on other replicas, and with an *Error of the kind
-// upgrade_required while a replica of an older release is connected.
+// once a leader serves in that format. It fails with ErrNotLeader on other servers, and with an *Error of the kind
+// upgrade_required while a server of an older release is connected.
 func (e *Engine) FinishUpgrade(ctx context.Context) error {
 	l := leaderOf(e)
 	if l == nil {

@@ -108,7 +108,7 @@
 //     to keep deadlines, or if an upload holds changeMu when Host.catchUp needs it.
 //   - A version's slots serve all its semaphores, and all shadows together have shadowCallsMax calls.
 //   - Nothing bounds the memory of all versions together.
-//   - P5 assumes that a reign's Done channel is closed by the time that its replica has won another election.
+//   - P5 assumes that a reign's Done channel is closed by the time that its server has won another election.
 //   - A server's next reign waits for the policy calls of its last one.
 //   - A waiter that reconnects is weighed again.
 //   - A replay lacks the instance's earlier state and the server's timing.

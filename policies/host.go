@@ -228,7 +228,7 @@ func (h *Host) HasLed() bool {
 	return err == nil
 }
 
-// Lead reads the policies from the store. It must be called each time this replica becomes the leader, and again if it
+// Lead reads the policies from the store. It must be called each time this server becomes the leader, and again if it
 // fails, because requests wait until the policies have been read. It loads the versions that have a binding, and the
 // other versions are loaded on demand. Versions that ran here before go on running. Lead returns the store's errors,
 // but only logs that a version cannot be loaded. It does not wait for versions that have to wait for memory.

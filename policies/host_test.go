@@ -359,7 +359,7 @@ func TestANewLeaderRunsWhatIsBoundAndWhatWasUploadedMeanwhile(t *testing.T) {
 	}
 }
 
-// deposedStore is the store of a replica that has just ceased to lead.
+// deposedStore is the store of a server that has just ceased to lead.
 type deposedStore struct{ *memoryStore }
 
 func (d deposedStore) Read(ctx context.Context, prefix string) (map[string]string, error) {

@@ -442,7 +442,7 @@ func (l *decisionLog) read(name string, f LogFilter) (entries []entry) {
 }
 
 // describe fills in p's results, comparisons and differences, for the variants that the bindings in uses select. ledAt
-// is when this replica began to lead.
+// is when this server began to lead.
 func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -516,7 +516,7 @@ func dropUnused(ctx context.Context, s Store) (used map[string]bool, err error) 
 	}
 	return used, s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		if read(revKey) != policies[revKey] {
-			return nil, nil // another replica has led in the meantime, so what was read may be outdated
+			return nil, nil // another server has led in the meantime, so what was read may be outdated
 		}
 		return drop, nil
 	})

@@ -41,7 +41,7 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	if cluster.IsForwarded(r) {
-		// The replica that forwarded the request has checked its Host and Origin.
+		// The server that forwarded the request has checked its Host and Origin.
 		_, err := s.cluster.VerifyForwarded(r)
 		return err
 	}

@@ -53,7 +53,7 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example")
 	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: a.localhost.other.example")
 
-	// A request does not pass for a replica's with an empty or a forged signature.
+	// A request does not pass for a server's with an empty or a forged signature.
 	s.ExpectStatus(421, "GET", "/v1/semaphores", "", "Host: evil.example", cluster.ForwardedHeader+": ")
 	s.ExpectStatus(401, "GET", "/v1/semaphores", "", "Host: evil.example", cluster.ForwardedHeader+": permitd1.e30.e30")
 

@@ -44,13 +44,13 @@ func (s *Server) admit(scope string) echo.MiddlewareFunc {
 }
 
 // admitConnection refuses a request whose user has too many connections. Renewals, releases, health checks and the
-// links between replicas are always served. The lease channel checks for itself, since it authenticates later.
+// links between servers are always served. The lease channel checks for itself, since it authenticates later.
 func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *auth.Principal, scope string) error {
 	isPeer := who.For == "GET "+cluster.Path
 	if scope == auth.ScopeNone && !isPeer {
 		return nil
 	}
-	// Assign counts the connection against the user's quota. It admits a replica even beyond the quota.
+	// Assign counts the connection against the user's quota. It admits another server even beyond the quota.
 	admitted := admission.ConnOf(r).Assign(who.Name, isPeer)
 	if admitted {
 		return nil

@@ -85,7 +85,7 @@ func TestOthersConnectAndRenewWhileOneUserLeaksConnections(t *testing.T) {
 		}
 	}
 
-	// Another replica can connect too.
+	// Another server can connect too.
 	follower := servertest.ServeOn(t, nodes, servertest.WithUsers(t))
 	follower.ExpectStatus(200, "POST", db+"/acquire", "", ops)
 	assert.Contains(t, s.ExpectStatus(200, "GET", "/metrics", "", ops),

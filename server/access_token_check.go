@@ -61,7 +61,7 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 	return nil, err
 }
 
-// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own replica, which
+// whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own server, which
 // has checked the token, even if the leader produces the stream.
 func (s *Server) whileReadable(h httpio.Handler) httpio.Handler {
 	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {

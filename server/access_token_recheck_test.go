@@ -395,7 +395,7 @@ func TestAReplicaIsRefusedIfTheSecretIsReplacedDuringItsUpgrade(t *testing.T) {
 	}
 }
 
-// hungUp is the connection of a replica that has left.
+// hungUp is the connection of a server that has left.
 type hungUp struct{}
 
 func (hungUp) Send([]byte) error { return io.EOF }

@@ -182,7 +182,7 @@ func newFieldProbe(t *testing.T) *fieldProbe {
 	}))
 	leader.ExpectStatus(201, "PUT", "/v1/semaphores/gpu", "limit=9")
 
-	// The samples need a valid place in line, so one request waits for the paused db, and cancels.
+	// The samples need a valid place in the queue, so one request waits for the paused db, and cancels.
 	leader.ExpectStatus(201, "PUT", db, "limit=9&paused=true")
 	w := leader.Open()
 	w.Send(`{"type":"acquire","ref":"1","semaphore":"db","key":"placed","wait":"1h"}`)

@@ -35,7 +35,7 @@ type oddRequest struct {
 	halfClose bool
 }
 
-// varying matches what differs between two clusters: dates, measured durations and the names of replicas.
+// varying matches what differs between two clusters: dates, measured durations and the names of servers.
 var varying = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|_ms":[\d.]+|"replica":"\w+"`)
 
 // sendRaw returns the status, headers and body of the final answer, without what varies.

@@ -35,7 +35,7 @@
 //	api       the JSON types and the channel's messages, errors, and what a token may not see
 //	httpio    what all handlers need: decoding, answers and pages
 //	eventlog  the log of what operators did and what happened to the cluster
-//	cluster   how a replica reaches the leader
+//	cluster   how a server reaches the leader
 //	watch     the polling of what lease channels watch
 //	channel   the lease channel, which is the WebSocket that the client libraries use
 //	operator  the handlers that read and change semaphores, templates, policies, leases, nodes and tokens
@@ -53,7 +53,7 @@
 //     access_overload.go).
 //  3. The handler (rest_acquire.go) decodes the parameters (httpio/request.go), and makes an engine.Acquire of them
 //     (api/acquire.go).
-//  4. The engine asks the leader. If another replica leads, it uses the connection of cluster/link.go.
+//  4. The engine asks the leader. If another server leads, it uses the connection of cluster/link.go.
 //  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
 //     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.
 //  6. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.

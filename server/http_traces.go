@@ -18,7 +18,7 @@ import (
 )
 
 // traced wraps h to record an OpenTelemetry span for each request, named after its route. It leaves out health checks,
-// and the long-lived connections of replicas and lease channels. withSpan traces the acquires on a lease channel.
+// and the long-lived connections of peers and lease channels. withSpan traces the acquires on a lease channel.
 func (s *Server) traced(h http.Handler) http.Handler {
 	if s.cfg.Traces == nil {
 		return h

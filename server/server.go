@@ -51,12 +51,12 @@ type Config struct {
 	// Version is the release that the server reports to clients, in health checks and in metrics.
 	Version string
 
-	// Advertise is the host:port at which other replicas reach this one. Leave it empty if there are no other replicas.
+	// Advertise is the host:port at which other servers reach this one. Leave it empty if there are no other servers.
 	Advertise string
-	// AdvertiseFunc returns the address to use instead of Advertise, each time this replica becomes the leader or
+	// AdvertiseFunc returns the address to use instead of Advertise, each time this server becomes the leader or
 	// reports one of WatchedFiles. It is ignored if Advertise is empty. It must not block or call the Server.
 	AdvertiseFunc func() string
-	// DialReplica connects to the address that another replica advertises, for example over a simulated network.
+	// DialReplica connects to the address that another server advertises, for example over a simulated network.
 	// Default: TCP.
 	DialReplica func(ctx context.Context, network, address string) (net.Conn, error)
 	// TLS makes Serve use HTTPS. Its GetCertificate may return a new certificate at any time. That function and the
@@ -85,8 +85,7 @@ type Config struct {
 	// MemoryLimit is how many bytes the process may use. The defaults of MaxConnections and Engine.MaxBytes are derived
 	// from it. The Server does not measure the process's memory: see SetLowMemory. Default: no limit.
 	MemoryLimit int
-	// MaxRequests limits how many HTTP requests for permits one user may have in flight on this replica. Default:
-	// 10,000.
+	// MaxRequests limits the HTTP requests for permits that one user has in flight on this server. Default: 10,000.
 	MaxRequests int
 
 	// MetricsSemaphores is how many semaphores get metrics and charts of their own. The others are added up by
@@ -100,7 +99,7 @@ type Config struct {
 	Log *slog.Logger
 	// LogRequests writes a line to Log for each HTTP request, except for health checks.
 	LogRequests bool
-	// LeaseLog gets a line for each lease that ends while this replica leads. Lines are dropped if it is too slow. If
+	// LeaseLog gets a line for each lease that ends while this server leads. Lines are dropped if it is too slow. If
 	// its handler can block, do not share that handler with Log. Default: leases are not logged.
 	LeaseLog *slog.Logger
 	// Traces records OpenTelemetry spans of HTTP requests. Default: no tracing.
@@ -113,13 +112,13 @@ type Config struct {
 	WatchedFiles map[string]func() bool
 }
 
-// Server is one replica of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
+// Server is one member of a permitd cluster: an engine with its HTTP server. It is safe for concurrent use.
 type Server struct {
 	cfg    Config
 	log    *slog.Logger
 	engine *engine.Engine
 	auth   auth.Authority
-	// leaderReady is closed once there is a leader. If this replica leads, its policies are read first.
+	// leaderReady is closed once there is a leader. If this server leads, its policies are read first.
 	leaderReady chan struct{}
 
 	// These parts have their own packages under internal.
@@ -150,7 +149,7 @@ type Server struct {
 	// It is a channel, because a goroutine that waits for a mutex would stop the virtual time of simulations.
 	rebooting chan struct{}
 
-	// inFlight counts the requests under way, except health checks and those of replicas.
+	// inFlight counts the requests under way, except health checks and those of other servers.
 	inFlight atomic.Int64
 	// inFlightLate counts the requests under way that came during Shutdown, which inFlight leaves out.
 	inFlightLate atomic.Int64

@@ -12,7 +12,7 @@ import (
 // policyReloadDelay is the pause before a new leader tries again to read the policies.
 const policyReloadDelay = 100 * time.Millisecond
 
-// watchLeadership loads the policies whenever this replica becomes the leader. It closes leaderReady once a leader is
+// watchLeadership loads the policies whenever this server becomes the leader. It closes leaderReady once a leader is
 // known and no loading is left to do. It runs until the server stops.
 func (s *Server) watchLeadership() {
 	markReady := sync.OnceFunc(func() { close(s.leaderReady) })

@@ -19,7 +19,7 @@ const (
 
 // Shutdown stops the server and the engine. Clients that wait are told to ask again, and keep their place in the queue.
 // Leases live on for their TTL. Shutdown waits until all requests have ended, and closes the remaining connections when
-// ctx ends. Meanwhile /readyz answers 503 and /healthz 200. A leader then hands over to another replica, which takes at
+// ctx ends. Meanwhile /readyz answers 503 and /healthz 200. A leader then hands over to another server, which takes at
 // most about 3 s, even if the nodes do not answer.
 func (s *Server) Shutdown(ctx context.Context) error {
 	unregister := context.AfterFunc(ctx, s.stop)
@@ -29,7 +29,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.channels.Drain(ctx)
 	err := s.drainRequests(ctx)
 	close(s.drained)
-	s.engine.Close() // A leader hands over here. Until now it has served the clients of other replicas.
+	s.engine.Close() // A leader hands over here. Until now it has served the clients of other servers.
 	s.stop()
 	s.work.Wait()
 	s.cluster.Close()
@@ -51,7 +51,7 @@ func (s *Server) drainRequests(ctx context.Context) error {
 		time.Sleep(drainPoll)
 	}
 	// http.Server.Shutdown drops the requests that are just arriving, and their senders cannot tell whether they were
-	// applied. A refused connection leaves no such doubt, so its request can go to another replica. That is why the
+	// applied. A refused connection leaves no such doubt, so its request can go to another server. That is why the
 	// listener closes first, and each open connection may bring one more request. A leader without followers skips
 	// that wait, which would only lengthen its outage.
 	leadsAlone := s.engine.ConnectedReplicas() == 1

@@ -92,7 +92,7 @@ func TestAfterAFailedRemapTheFileIsNotTakenFromAnotherProcessNorAfterClose(t *te
 	wantBatches(t, n, p, written)
 }
 
-// A leader writes 2 MiB, which is too large for the journal and forces a remap. The replica must recover by itself.
+// A leader writes 2 MiB, which is too large for the journal and forces a remap. The server must recover by itself.
 func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 	t.Parallel()
 	n := open(t, t.TempDir())

@@ -15,7 +15,7 @@ import (
 
 // This file parses Config.Addr. An address may contain a password, which no error may show.
 
-// The ways to find a server. They are Redis's names for its modes, and the last two end a URL's scheme.
+// The ways to find Redis. They are Redis's names for its modes, and the last two end a URL's scheme.
 const (
 	standalone = "standalone"
 	sentinel   = "sentinel"
@@ -26,7 +26,7 @@ const (
 type address struct {
 	mode    string
 	network string
-	hosts   []string // hosts has the server, or the hosts to ask for it, sorted.
+	hosts   []string // hosts has the address of Redis, or the hosts to ask for it, sorted.
 	group   string   // group is the name of the Sentinels' master, or the hash tag.
 	db      int
 	tls     bool
@@ -136,7 +136,7 @@ func parseLocation(text string) (a address, _ error) {
 	return a, nil
 }
 
-// addHost reads the URL of one server, and reports whether it is valid.
+// addHost reads the URL of one Redis, and reports whether it is valid.
 func (a *address) addHost(text string) bool {
 	o, err := redis.ParseURL(text)
 	if err != nil || strings.ContainsAny(o.Addr, `=,;"`) || slices.Contains(a.hosts, o.Addr) {

@@ -66,7 +66,7 @@ func measure(b *testing.B, server *redistest.Server, call func()) {
 	b.ReportMetric(float64((cpuTime(b, server)-before).Nanoseconds())/1000/float64(len(took)), "redis-µs/op")
 }
 
-// cpuTime returns the processor time that the server has used.
+// cpuTime returns the processor time that Redis has used.
 func cpuTime(b *testing.B, server *redistest.Server) (total time.Duration) {
 	client := redis.NewClient(&redis.Options{Addr: server.Addr})
 	defer func() { _ = client.Close() }()

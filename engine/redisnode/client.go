@@ -41,7 +41,7 @@ func (n *Node) NewClient() *redis.Client {
 	return redis.NewClient(o)
 }
 
-// findLogin returns the login that the server accepts now. go-redis tries only one for each connection.
+// findLogin returns the login that Redis accepts now. go-redis tries only one for each connection.
 func (n *Node) findLogin(ctx context.Context) (user, password string, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
 	defer cancel()

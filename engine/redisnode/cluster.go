@@ -95,7 +95,7 @@ func (n *Node) slotOwner(ctx context.Context, all []answer) (string, error) {
 	return master, nil
 }
 
-// sameServer returns an address of the one server that the answers name in different ways, such as by name and by IP,
+// sameServer returns an address of the one Redis that the answers name in different ways, such as by name and by IP,
 // or "" if they name several. An address that does not answer is left out only if all answers are known to come from
 // one cluster.
 func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool) (master string) {
@@ -121,7 +121,7 @@ func (n *Node) sameServer(ctx context.Context, answers []answer, oneCluster bool
 	return master
 }
 
-// askRunID answers with the server's run_id in place of a master's address.
+// askRunID answers with Redis's run_id in place of a master's address.
 func (n *Node) askRunID(ctx context.Context, host string) (a answer) {
 	a.err = n.query(ctx, host, n.login, func(c *redis.Client) error {
 		info := c.InfoMap(ctx, "server")

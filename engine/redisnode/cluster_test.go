@@ -21,7 +21,7 @@ import (
 // StartCluster takes the numbers of masters and of members without slots. quorum.ErrInvalidNode marks an error that
 // only an operator can fix.
 
-// fakeDNS is a Dialer for host names that a test points at its servers. A name with the address "" refuses connections.
+// fakeDNS is a Dialer for host names that a test points at a Redis. A name with the address "" refuses connections.
 type fakeDNS struct{ addrs sync.Map }
 
 func (n *fakeDNS) point(name, addr string) { n.addrs.Store(name, addr) }

@@ -62,20 +62,20 @@ type conn struct {
 
 	stop            func() // stop ends watchAddress, watchSentinels and watchHosts.
 	watching        sync.WaitGroup
-	obsolete        atomic.Pointer[error] // obsolete has the reason why the server is no longer the node.
+	obsolete        atomic.Pointer[error] // obsolete has the reason why this Redis is no longer the node.
 	unansweredHosts atomic.Value          // unansweredHosts is a string that names the silent cluster members.
 
 	// server is what INFO and CONFIG GET returned in prepare, or in the last call of Record that succeeded.
 	server serverInfo
 
-	runID           string // runID is the server's run_id.
-	incarnationID   string // incarnationID changes when the server restarts or has been a Redis replica.
+	runID           string // runID is Redis's run_id.
+	incarnationID   string // incarnationID changes when Redis restarts or has been a Redis replica.
 	initialVote     string // initialVote is the field .promised as the connection began.
 	declaredDurable bool   // declaredDurable is quorum.Cluster.Durable, as of the last promise.
 	neverUsed       bool   // neverUsed is quorum.Record.NeverUsed.
 	lowMemory       bool
-	full            bool   // full says that the server was at maxmemory in the last call of Record.
-	warning         string // warning is what that call found wrong with the server.
+	full            bool   // full says that Redis was at maxmemory in the last call of Record.
+	warning         string // warning is what that call found wrong with Redis.
 	scale           int    // scale sizes the next page. See package bulk.
 	entrySize       int    // entrySize is the average size of an entry of the last page, in bytes.
 
@@ -86,7 +86,7 @@ type conn struct {
 	args           []any // args has the arguments of the last command. Its memory is used again.
 }
 
-// prepare checks the server, the user's rights and the keys, and loads the scripts.
+// prepare checks Redis, the user's rights and the keys, and loads the scripts.
 func (c *conn) prepare(ctx context.Context) error {
 	defer c.closeAfter(ctx)()
 	pipe := c.redis.Pipeline()
@@ -180,7 +180,7 @@ func (c *conn) beginScript(script *script, args ...any) {
 	c.args = append(c.args, args...)
 }
 
-// Record implements quorum.Conn. It fails if the server has changed in a way that bears on what it may have lost.
+// Record implements quorum.Conn. It fails if Redis has changed in a way that bears on what it may have lost.
 func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 	if err := c.obsolete.Load(); err != nil {
 		return quorum.Record{}, c.leave(ctx, *err)
@@ -231,7 +231,7 @@ func (c *conn) Record(ctx context.Context) (quorum.Record, error) {
 }
 
 // adoptIncarnation takes over the ID in the stored vote if that names the present incarnation, and reports whether the
-// ID has changed. Connections from before and after Redis's first replica connected begin with different IDs. Each
+// ID has changed. Connections from before and after the first Redis replica connected begin with different IDs. Each
 // would treat the node as out once the other has got a vote.
 func (c *conn) adoptIncarnation(s serverInfo, vote string) bool {
 	// prepare has judged this vote, and Redis may since have forgotten that it was a replica.
@@ -287,7 +287,7 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	return err
 }
 
-// Read implements quorum.Conn. If check is true, it confirms the vote, and that the server is still the node. If check
+// Read implements quorum.Conn. If check is true, it confirms the vote, and that this Redis is still the node. If check
 // is false, it reads a page in one of three ways. scan is the fastest, but cannot bound the bytes. So scanBounded reads
 // the first page, pages of large entries, and all pages under a size limit. fetchOmitted gets the values that
 // scanBounded has left out.

@@ -18,27 +18,26 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// This file opens connections, with or without TLS, and works out why a server hung up on a new one.
+// This file opens connections, with or without TLS, and works out why a Redis hung up on a new one.
 
-// LocalIP is this machine's address in the latest connection to the server. It is not valid before the first
-// connection.
+// LocalIP is this machine's address in the latest connection to Redis. It is not valid before the first connection.
 func (n *Node) LocalIP() netip.Addr {
 	ip, _ := n.localIP.Load().(netip.Addr)
 	return ip
 }
 
-// Dialer makes the connections to a server, below TLS. It must be safe for concurrent use.
+// Dialer makes the connections to a Redis, below TLS. It must be safe for concurrent use.
 type Dialer interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// dialer makes one connection, and remembers enough of it to explain why the server hung up.
+// dialer makes one connection, and remembers enough of it to explain why Redis hung up.
 type dialer struct {
 	node            *Node
 	failedHandshake bool
 	certRequested   bool
 	rootsErr        error  // rootsErr is why the CA file could not be read again.
-	firstBytes      []byte // firstBytes has the first bytes that the server sent, up to refusalBytesMax.
+	firstBytes      []byte // firstBytes has the first bytes that Redis sent, up to refusalBytesMax.
 }
 
 func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -78,7 +77,7 @@ func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
 const refusalBytesMax = 256
 
 // recordingConn is a connection whose first bytes its dialer keeps. Redis refuses a client by sending an error and
-// hanging up. go-redis takes that error for an old server's answer to HELLO, and reports only the hang-up. A greeting
+// hanging up. go-redis takes that error for an old Redis's answer to HELLO, and reports only the hang-up. A greeting
 // of our own would see the error too, but would add a round trip to each connection.
 type recordingConn struct {
 	net.Conn
@@ -92,13 +91,13 @@ func (c recordingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// refusal is the first sentence of the error with which a server hung up. It is a redis.Error.
+// refusal is the first sentence of the error with which a Redis hung up. It is a redis.Error.
 type refusal string
 
 func (r refusal) Error() string { return string(r) }
 func (refusal) RedisError()     {}
 
-// refusal returns the server's error if that is all which the server has sent, and otherwise "".
+// refusal returns Redis's error if that is all that it has sent, and otherwise "".
 func (d *dialer) refusal() refusal {
 	line, more, _ := strings.Cut(string(d.firstBytes), "\r\n")
 	text, isError := strings.CutPrefix(line, "-")
@@ -195,7 +194,7 @@ func (d *dialer) explain(err error) error {
 		return fmt.Errorf("%w; check the host name and --redis-ca", err)
 	}
 	op, _ := errors.AsType[*net.OpError](err)
-	alert := op != nil && op.Op == "remote error" // This is how crypto/tls reports an alert from the server.
+	alert := op != nil && op.Op == "remote error" // This is how crypto/tls reports an alert from Redis.
 	hungUp := alert || errors.Is(err, io.EOF) || errno.Of(err) == syscall.ECONNRESET || errno.Of(err) == syscall.EPIPE
 	switch {
 	case !hungUp:

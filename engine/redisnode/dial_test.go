@@ -27,7 +27,7 @@ func tlsPort(t *testing.T, cert, key string) (addr string, args []string) {
 	}
 }
 
-// Each server allows one client, and the connection that sets this limit stays open. Clients come and go, so the error
+// Each Redis allows one client, and the connection that sets this limit stays open. Clients come and go, so the error
 // must not be a quorum.ErrInvalidNode, which is for faults that only an operator can fix.
 func TestAFullRedisSaysSoWithEachKindOfAddress(t *testing.T) {
 	t.Parallel()
@@ -78,7 +78,7 @@ func refusingServer(t *testing.T, config *tls.Config, text string) (addr string)
 }
 
 // A real Redis in protected mode accepts clients on the same machine, so refusingServer sends its refusal instead. The
-// error must leave out the long advice, and any password that the server echoes.
+// error must leave out the long advice, and any password that Redis echoes.
 func TestARefusalIsShownAndNotTakenForAProblemOfTLS(t *testing.T) {
 	t.Parallel()
 	cert, key := selfSignedCert(t)

@@ -6,15 +6,15 @@ import (
 	"slices"
 )
 
-// This file judges whether a server is durable, which means that every write is on disk before it is answered.
+// This file judges whether a Redis is durable, which means that every write is on disk before it is answered.
 
-// keepsData reports whether the server keeps its data in a restart. declared is quorum.Cluster.Durable, which stands in
+// keepsData reports whether Redis keeps its data in a restart. declared is quorum.Cluster.Durable, which stands in
 // for the settings, but does not count against replication or early answers.
 func (s serverInfo) keepsData(declared bool) bool {
 	return (declared || s.whyNoFlush() == "") && !s.replicated() && !s.answersEarly()
 }
 
-// durabilityNote says why the server is not durable, or that its settings contradict declared. Otherwise it returns "".
+// durabilityNote says why Redis is not durable, or that its settings contradict declared. Otherwise it returns "".
 func (s serverInfo) durabilityNote(declared bool) string {
 	const notDurable = "it does not count as durable, because "
 	switch why := s.whyNoFlush(); {
@@ -31,10 +31,10 @@ func (s serverInfo) durabilityNote(declared bool) string {
 	}
 }
 
-// settingsUnknown is the reason for a server that has an append-only file, but does not show when it flushes that file.
+// settingsUnknown is the reason for a Redis that has an append-only file, but does not show when it flushes that file.
 const settingsUnknown = "CONFIG GET does not show its appendfsync"
 
-// whyNoFlush returns why the server's settings do not make it flush each write, or "" if they do.
+// whyNoFlush returns why Redis's settings do not make it flush each write, or "" if they do.
 func (s serverInfo) whyNoFlush() string {
 	switch {
 	case s.info["aof_enabled"] != "1":
@@ -49,7 +49,7 @@ func (s serverInfo) whyNoFlush() string {
 	return ""
 }
 
-// answersEarly reports whether the server has I/O threads that can send an answer before the write is flushed. Those of
+// answersEarly reports whether Redis has I/O threads that can send an answer before the write is flushed. Those of
 // Redis up to 8.0 and of Valkey up to 9.0 wait for the flush; engine/RATIONALE.md has the sources.
 func (s serverInfo) answersEarly() bool {
 	// If CONFIG GET is blocked, INFO still has a line for each thread. The second name is Valkey's.

@@ -27,7 +27,7 @@ func TestAServerThatSkipsFlushesDuringARewriteIsNotDurable(t *testing.T) {
 	}
 }
 
-// A promoted replica has no replicas and the right settings, so nothing else would tell an operator what is wrong.
+// A promoted Redis replica has no replicas and the right settings, so nothing else tells an operator what is wrong.
 func TestAFormerReplicaSaysWhyItIsNotDurable(t *testing.T) {
 	t.Parallel()
 	server := startFlushing(t)
@@ -43,7 +43,7 @@ func TestAFormerReplicaSaysWhyItIsNotDurable(t *testing.T) {
 	}
 }
 
-// startFlushing starts a server with appendfsync always. Its user "manual" has the manual's rights, and its user
+// startFlushing starts a Redis with appendfsync always. Its user "manual" has the manual's rights, and its user
 // "blocked" may not run CONFIG. Neither has a password.
 func startFlushing(t *testing.T, args ...string) *redistest.Server {
 	line := "--appendonly yes --appendfsync always --user blocked on nopass ~* +@all -config " +
@@ -51,7 +51,7 @@ func startFlushing(t *testing.T, args ...string) *redistest.Server {
 	return redistest.Start(t, append(strings.Fields(line), args...)...)
 }
 
-// poseAs returns an address at which a server's INFO has these lines in place of its own versions.
+// poseAs returns an address at which INFO has these lines in place of its own versions.
 func poseAs(t *testing.T, server *redistest.Server, lines ...string) string {
 	return disguise(t, server,
 		"valkey_version:", "other:", "redis_version:", strings.Join(lines, "\r\n")+"\r\nother:")

@@ -49,7 +49,7 @@ func TestAHashWithOneFieldOfPermitdIsNoForeignKey(t *testing.T) {
 	}
 }
 
-// replaceWithForeignHash replaces the state atomically, so that no replica writes in between.
+// replaceWithForeignHash replaces the state atomically, so that no permitd server writes in between.
 func replaceWithForeignHash(server *redistest.Server) {
 	server.Do("HSET", "new", "colour", "blue")
 	server.Do("RENAME", "new", "permitd:state")
@@ -65,7 +65,7 @@ func TestAForeignKeyIsNoticedOnAnOpenConnection(t *testing.T) {
 	assertInvalidNode(t, "Record", err, "its key permitd:state")
 }
 
-// A server may be connected long before its next election, for example while it waits for the other nodes.
+// A permitd server may be connected long before its next election, for example while it waits for the other nodes.
 func TestAForeignKeyThatIsCreatedAfterConnectingIsNoticed(t *testing.T) {
 	server := redistest.Start(t)
 	conn := connect(t, nodeAt(t, server.Addr))

@@ -10,7 +10,7 @@ import (
 )
 
 // A vote names the incarnation of Redis that gave it, as "run_id:master_replid". The second half changes when Redis has
-// been a replica, which may lose data. It also changes when the first replica connects, which loses nothing.
+// been a Redis replica, which may lose data. It also changes when its first replica connects, which loses nothing.
 
 // startPrimary starts a Redis that sends its data to a new replica immediately.
 func startPrimary(t *testing.T) *redistest.Server {
@@ -23,7 +23,7 @@ func replicate(follower, primary *redistest.Server) {
 	follower.Await("master_link_status:up", "INFO", "replication")
 }
 
-// Redis gets its own earlier data back from a replica. Its run_id stays, and is still the one in the vote.
+// Redis gets its own earlier data back from a Redis replica. Its run_id stays, and is still the one in the vote.
 func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	t.Parallel()
 	server, backup := startPrimary(t), startPrimary(t)
@@ -50,8 +50,8 @@ func TestAPromiseFromAnotherRunOfTheSameProcessPutsTheNodeOut(t *testing.T) {
 	}
 }
 
-// Redis restarts. Two servers and a Redis replica reconnect, and the leader repairs the node at some time after it has
-// connected. The servers then hand the leadership back and forth.
+// Redis restarts. Two permitd servers and a Redis replica reconnect, and the leader repairs the node at some time after
+// it has connected. The permitd servers then hand the leadership back and forth.
 func TestAllServersAgreeThatARepairedNodeIsIntact(t *testing.T) {
 	t.Parallel()
 	for _, order := range []string{

@@ -70,7 +70,7 @@ func askAll(
 	return answers
 }
 
-// lookup returns the server's present address. A member of a cluster refuses to answer when it is cut off, so one
+// lookup returns the current address of Redis. A member of a cluster refuses to answer when it is cut off, so one
 // answer is enough. A Sentinel that is cut off still names the old master, so more than half of the Sentinels must
 // agree. Otherwise a replaced master and its successor could both have a complete record, and one node would vote in
 // two quorums. The failover client of go-redis would not do: it believes one Sentinel, and reconnects by itself.
@@ -192,7 +192,7 @@ func (n *Node) queryOnce(ctx context.Context, host string, as login, do func(*re
 	return d.explain(do(client))
 }
 
-// stillMaster returns an error unless the Sentinels, if there are any, still name this connection's server. A master
+// stillMaster returns an error unless the Sentinels, if there are any, still name this connection's Redis. A master
 // that they have replaced takes writes until one of them reaches it, and must not vote beside its successor.
 func (c *conn) stillMaster(ctx context.Context) error {
 	if c.node.mode != sentinel {

@@ -59,7 +59,7 @@ func TestAPrefixMayHaveColonsAndOneHashTag(t *testing.T) {
 	}
 }
 
-// A cluster poses as a standalone server. It refuses scripts with CROSSSLOT unless their keys share a hash tag.
+// A cluster poses as a standalone Redis. It refuses scripts with CROSSSLOT unless their keys share a hash tag.
 func TestShardsBehindOneAddressAskForAHashTag(t *testing.T) {
 	shards := redistest.StartCluster(t, 1, 0)[0]
 	for name, replacements := range map[string][]string{
@@ -97,10 +97,10 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 			t.Errorf("got %v, want an ErrInvalidNode with %q", err, want)
 		}
 	}
-	// Release 0.10 accepts a server without these fields, so later releases must too.
+	// Release 0.10 accepts a Redis without these fields, so later releases must too.
 	terse := lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves")
 	conn, _, _ := connectAndLoad(t, terse)
-	if mustRecord(t, conn).Left { // Left compares a stored run_id with the server's, and both are empty here.
+	if mustRecord(t, conn).Left { // Left compares a stored run_id with Redis's, and both are empty here.
 		t.Error("a server without a run_id counts as an old primary, want no mark")
 	}
 	if got, want := mustRecord(t, conn).Warning, "neither run_id nor master_replid"; !strings.Contains(got, want) {
@@ -156,8 +156,8 @@ func TestALateReportLeavesAnIntactNodeAloneIfInfoLacksTheRunID(t *testing.T) {
 	}
 }
 
-// disguise returns the address of a proxy to the server, which lasts as long as the test. The proxy replaces texts in
-// the server's answers, given in pairs of old and new. So it can pose as a service that has another INFO.
+// disguise returns the address of a proxy to Redis, which lasts as long as the test. The proxy replaces texts in
+// Redis's answers, given in pairs of old and new. So it can pose as a service that has another INFO.
 func disguise(t *testing.T, s *redistest.Server, replacements ...string) (addr string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	testenv.NoError(t, err)

@@ -17,12 +17,12 @@ import (
 // makes all permitd servers follow the address, and keeps them from trusting the old primary if the address moves back.
 
 const (
-	// probeEvery is how often a new connection finds out which server has the address.
+	// probeEvery is how often a new connection finds out which Redis has the address.
 	probeEvery = 2 * time.Second
 	// confirmProbeTimeout is how long a probe may take while a vote is confirmed. It is under half of the time that a
 	// candidate waits for the confirmation.
 	confirmProbeTimeout = 400 * time.Millisecond
-	// incarnationsMax is how many of the servers that had the address are remembered.
+	// incarnationsMax is how many of the Redis servers that had the address are remembered.
 	incarnationsMax = 16
 )
 
@@ -38,8 +38,8 @@ func (c *conn) watchAddress(ctx context.Context) {
 	}
 }
 
-// addressMoved reports that a new connection reaches another primary within the limit. An error or a replica proves
-// nothing: the server may be full, the password may have changed, or a balancer may also lead to the replicas.
+// addressMoved reports that a new connection reaches another primary within the limit. An error or a Redis replica
+// proves nothing: Redis may be full, the password may have changed, or a balancer may also lead to Redis replicas.
 func (c *conn) addressMoved(ctx context.Context, limit time.Duration) bool {
 	if c.node.mode != standalone || !c.node.mayMove.Load() {
 		return false
@@ -69,8 +69,8 @@ func (c *conn) leave(ctx context.Context, why error) error {
 // redisHistory remembers which Redis processes have been the node.
 type redisHistory struct {
 	mu           sync.Mutex
-	incarnations []string    // incarnations has each server's serverInfo.incarnationID, the present server's last.
-	last         quorum.Last // last is the batch that the present server has last shown or acknowledged.
+	incarnations []string    // incarnations has the serverInfo.incarnationID of each Redis, the current one last.
+	last         quorum.Last // last is the batch that the current Redis has last shown or acknowledged.
 }
 
 func (t *redisHistory) lastBatch() quorum.Last {
@@ -85,11 +85,11 @@ func (t *redisHistory) setLastBatch(last quorum.Last) {
 	t.last = last
 }
 
-// distrustIfOutdated marks a server as having lost data if its record looks complete, but it lacks what was committed
-// on another server. Say the address moves from server A to B at batch 100, and back to A at batch 150. A lacks 50
+// distrustIfOutdated marks a Redis as having lost data if its record looks complete, but it lacks what was committed
+// on another Redis. Say the address moves from Redis A to B at batch 100, and back to A at batch 150. A lacks 50
 // batches. But A has never restarted, so its record shows no loss unless leave was able to mark it.
 //
-// The signs are that the server has had the address before, or that its last batch is older than one seen at the
+// The signs are that this Redis has had the address before, or that its last batch is older than one seen at the
 // address. The latter can happen with the same run_id too, if a proxy keeps that through a failover. newestSeen is
 // redisHistory.lastBatch from before the record was asked for, because another connection may have seen a newer batch
 // since.
@@ -104,7 +104,7 @@ func (c *conn) distrustIfOutdated(
 	outdated := returned || record.Last.Compare(newestSeen) < 0
 	// Without a run_id, report.lua sees no restart, and takes reports only once .fields is gone.
 	looksIntact := record.Remembers || c.runID == ""
-	if outdated && (looksIntact || record.Left) { // rule: an outdated server is put out
+	if outdated && (looksIntact || record.Left) { // rule: an outdated Redis is put out
 		// The mark .left goes too, since the address has come back. Unlike HSET, HDEL also works at maxmemory.
 		defer c.closeAfter(ctx)()
 		if err := c.redis.HDel(ctx, c.node.stateKey, ".fields", ".left").Err(); err != nil {

@@ -20,7 +20,7 @@ import (
 // has moved. Each redisnode.Node stands for one permitd server, and a poll is its call of Record. connectAndLoad gets
 // the node's vote and stores an empty state as batch 1, as a new leader would.
 
-// hostName is an address that a test points at one server after another. Open connections stay.
+// hostName is an address that a test points at one Redis after another. Open connections stay.
 type hostName struct {
 	server atomic.Pointer[redistest.Server]
 	dials  atomic.Int64
@@ -31,7 +31,7 @@ func (h *hostName) DialContext(ctx context.Context, network, _ string) (net.Conn
 	return new(net.Dialer).DialContext(ctx, network, h.server.Load().Addr)
 }
 
-// nodeAt points the name at a server, and returns a node that connects through the name.
+// nodeAt points the name at a Redis, and returns a node that connects through the name.
 func (h *hostName) nodeAt(t *testing.T, at *redistest.Server) *redisnode.Node {
 	h.server.Store(at)
 	return newNode(t, redisnode.Config{Addr: at.Addr, Dialer: h})
@@ -79,7 +79,7 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 	}
 }
 
-// Only an address that has shown signs of replication is probed. The restart erases those signs from the server.
+// Only an address that has shown signs of replication is probed. The restart erases those signs from Redis.
 func TestTheAddressIsStillProbedAfterTheOldPrimaryHasRestartedAlone(t *testing.T) {
 	t.Parallel()
 	primary, replica := startReplicated(t)
@@ -93,8 +93,8 @@ func TestTheAddressIsStillProbedAfterTheOldPrimaryHasRestartedAlone(t *testing.T
 	testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirmVote(t, conn, vote)) })
 }
 
-// The address moves to the second server and back, and a leader stores its state after each move. The follower must not
-// take the first server for an outdated primary merely because it has seen that process before.
+// The address moves to the second Redis and back, and a leader stores its state after each move. The follower must not
+// take the first Redis for an outdated primary merely because it has seen that process before.
 func TestAPrimaryThatWasAReplicaMeanwhileCountsOnceItIsReloaded(t *testing.T) {
 	t.Parallel()
 	first, second := startReplicated(t)
@@ -159,7 +159,7 @@ func TestAServerWithoutReplicasIsNotProbed(t *testing.T) {
 	}
 }
 
-// The address moves from a server with batch 5 to the server next, whose own record shows no loss. next is at its
+// The address moves from a Redis with batch 5 to the Redis named next, whose own record shows no loss. next is at its
 // maxmemory, where marking it as out must still work.
 func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) {
 	for _, test := range []struct {
@@ -234,7 +234,7 @@ func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
 			follower := name.nodeAt(t, old)
 			conn, vote, _ := connectAndLoad(t, follower)
 			promoted.Do("REPLICAOF", "NO", "ONE")
-			old.Do("CONFIG", "SET", "maxmemory", "1") // The mark must also be set and removed on a full server.
+			old.Do("CONFIG", "SET", "maxmemory", "1") // The mark must also be set and removed on a full Redis.
 			name.server.Store(promoted)
 			testenv.AwaitText(t, "another primary", func() string { return fmt.Sprint(confirmVote(t, conn, vote)) })
 			other := connect(t, nodeAt(t, old.Addr))
@@ -249,7 +249,7 @@ func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
 	}
 }
 
-// A proxy that keeps its run_id through a failover looks like a server whose data has gone back.
+// A proxy that keeps its run_id through a failover looks like a Redis whose data has gone back.
 func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)

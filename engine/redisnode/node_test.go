@@ -68,7 +68,7 @@ func nodeAt(t testing.TB, addr string) *redisnode.Node {
 	return newNode(t, redisnode.Config{Addr: addr})
 }
 
-// adminClient returns a plain client, with which a test changes the server behind the node's back.
+// adminClient returns a plain client, with which a test changes Redis behind the node's back.
 func adminClient(t *testing.T, server *redistest.Server) *redis.Client {
 	t.Helper()
 	client := redis.NewClient(&redis.Options{Addr: server.Addr})
@@ -96,8 +96,8 @@ func connectAndLoad(t testing.TB, n *redisnode.Node) (quorum.Conn, quorum.Promis
 	return conn, vote, last
 }
 
-// Replicas report what they have seen to a node that lost data. A witness is a replica that has seen the node's vote in
-// some term, and rival is the last term in which it saw another leader. Redis must merge reports as Memory does.
+// Each permitd server reports what it has seen to a node that lost data. It is a witness if it has seen the node's vote
+// in some term, and rival is the last term in which it saw another leader. Redis must merge reports as Memory does.
 func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
 	for name, n := range map[string]quorum.Node{
 		"Redis":  nodeAt(t, redistest.Start(t).Addr),

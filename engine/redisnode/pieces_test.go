@@ -40,7 +40,7 @@ func policyModules() map[string]string {
 	return state
 }
 
-// newNodes returns nodes that know nothing of their servers yet, like those of a process that has just started.
+// newNodes returns nodes that know nothing of their Redis yet, like those of a process that has just started.
 func newNodes(t *testing.T, servers ...*redistest.Server) (nodes []quorum.Node) {
 	for _, server := range servers {
 		nodes = append(nodes, nodeAt(t, server.Addr))
@@ -90,7 +90,7 @@ func commit(t *testing.T, reign *quorum.Reign, state map[string]string) {
 	}
 }
 
-// store leaves a state on an empty server.
+// store leaves a state on an empty Redis.
 func store(t *testing.T, state map[string]string, server *redistest.Server) {
 	t.Helper()
 	r := startReplica(t, server)

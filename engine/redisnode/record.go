@@ -23,7 +23,7 @@ type promiseReply struct {
 	parts        string // parts counts the parts of an unfinished reload.
 	leader       string // leader is the value of quorum.KeyLeader.
 	longest      string // longest is the value of quorum.KeyLongest.
-	seconds      string // seconds and microseconds are the server's TIME.
+	seconds      string // seconds and microseconds are Redis's TIME.
 	microseconds string
 	report       string // report is the field .report: the longest TTL, and the term of an offered state.
 	givenUp      string // givenUp is the field .given-up: a time, and the names of nodes.
@@ -43,7 +43,7 @@ func parsePromiseReply(values []any) (r promiseReply) {
 	return r
 }
 
-// decodeRecord combines the reply of promise.lua with what the connection knows of the server.
+// decodeRecord combines the reply of promise.lua with what the connection knows of Redis.
 func (c *conn) decodeRecord(reply promiseReply) quorum.Record {
 	term, replica, incarnation := cutPromised(reply.promised)
 	unansweredHosts, _ := c.unansweredHosts.Load().(string)

@@ -17,7 +17,7 @@ import (
 // These tests are for the conditions of the Lua scripts that only Redis has. Package nodetest has the others.
 //
 // A "promise" is the node's vote. A node "remembers" if it has lost no data, and is "out" otherwise. Only a node that
-// is out keeps the replicas' reports of what they have seen. A reload collects a new state with Put, and installs it
+// is out keeps the reports of what permitd servers saw. A reload collects a new state with Put, and installs it
 // with End. connectAndLoad gets the vote and reloads an empty state. node.go explains the fields that begin with a dot.
 
 func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {

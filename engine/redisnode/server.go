@@ -60,7 +60,7 @@ func parseInfo(text string) map[string]string {
 var errNoCluster = fmt.Errorf("%w: it does not run in cluster mode: write redis:// instead of redis+cluster://",
 	quorum.ErrInvalidNode)
 
-// checkUsable returns why permitd cannot use the server, or nil.
+// checkUsable returns why permitd cannot use this Redis, or nil.
 func (s serverInfo) checkUsable() error {
 	version, _, _ := strings.Cut(s.info["redis_version"], ".") // Valkey has it, too: 7.2.4
 	major, _ := strconv.Atoi(version)
@@ -106,7 +106,7 @@ func (s serverInfo) memory() (used, limit int64) {
 	return used, limit
 }
 
-// headroomMin is twice what the lease history can add between two looks at a server.
+// headroomMin is twice what the lease history can add between two looks at a Redis.
 const headroomMin = 8 << 20
 
 func (s serverInfo) lowMemory() bool {
@@ -114,7 +114,7 @@ func (s serverInfo) lowMemory() bool {
 	return limit > 0 && limit-used < max(limit/10, headroomMin)
 }
 
-// warning is what is wrong with a server that works.
+// warning is what is wrong with a Redis that works.
 func (s serverInfo) warning(full bool) string {
 	used, limit := s.memory()
 	var warnings []string
@@ -131,7 +131,7 @@ func (s serverInfo) warning(full bool) string {
 		warnings = append(warnings,
 			"with io-threads above 1, this version can answer before it has flushed a write, so it does not count as durable")
 	}
-	if s.info["run_id"] == "" && s.info["master_replid"] == "" { // rule: a server that hides its restarts is warned of
+	if s.info["run_id"] == "" && s.info["master_replid"] == "" { // rule: a Redis that hides its restarts is warned of
 		warnings = append(warnings,
 			"its INFO has neither run_id nor master_replid, so a restart that loses leases can go unnoticed")
 	}
@@ -150,13 +150,13 @@ func (s serverInfo) replicated() bool {
 // for an hour after that.
 func (s serverInfo) hadReplicas() bool { return s.replicated() || s.info["repl_backlog_active"] == "1" }
 
-// wasReplica reports whether the server was a replica of another since it was started. Redis forgets that when it
+// wasReplica reports whether this Redis was a replica of another since it was started. Redis forgets that when it
 // frees its backlog, by default after an hour without replicas.
 func (s serverInfo) wasReplica() bool { return strings.Trim(s.info["master_replid2"], "0") != "" }
 
-// incarnationID returns an ID that changes whenever the server may have got other data: when it restarts or has been a
+// incarnationID returns an ID that changes whenever Redis may have got other data: when it restarts or has been a
 // replica. before is an earlier ID, which is kept if neither has happened. master_replid alone would change too often:
-// also when the first replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
+// also when the first Redis replica connects, redis-cli --rdb for instance, or an hour after the last has gone.
 func (s serverInfo) incarnationID(before string) string {
 	id, replid := s.info["run_id"], s.info["master_replid"]
 	if id == "" { // rule: without a run_id, each new master_replid counts as a restart

@@ -127,7 +127,7 @@ func TestAnUnknownOptionIsNamedUnlessItMayBePartOfAPassword(t *testing.T) {
 }
 
 func TestAServerThatMayLoseLeasesIsRefused(t *testing.T) {
-	// The default port of the cluster bus, which is the server's port plus 10000, might be in use.
+	// The default port of the cluster bus, which is Redis's port plus 10000, might be in use.
 	_, bus, _ := net.SplitHostPort(testenv.Address(t))
 	for want, args := range map[string][]string{
 		"allkeys-lru":  {"--maxmemory-policy", "allkeys-lru"},
@@ -237,7 +237,7 @@ func TestErrorsOfRedisSayWhatToDoAndNothingIsHalfDone(t *testing.T) {
 			fault:        []any{"REPLICAOF", "127.0.0.1", "1"},
 			fix:          []any{"REPLICAOF", "NO", "ONE"},
 			wantText:     "permitd needs masters",
-			wantAfterFix: quorum.ErrRefused, // Its data may now come from another server.
+			wantAfterFix: quorum.ErrRefused, // Its data may now come from another Redis.
 		},
 		"it lacks replicas": {
 			fault:    []any{"CONFIG", "SET", "min-replicas-to-write", "1"},
@@ -289,7 +289,7 @@ func TestAFullDiskIsNamed(t *testing.T) {
 	}
 }
 
-// A backup connects as a Redis replica, which gives the server a new master_replid. That is no loss of data.
+// A backup connects as a Redis replica, which gives the primary a new master_replid. That is no loss of data.
 func TestABackupIsNoLossOfMemory(t *testing.T) {
 	server := redistest.Start(t)
 	n := nodeAt(t, server.Addr)
@@ -309,7 +309,7 @@ func TestABackupIsNoLossOfMemory(t *testing.T) {
 	}
 }
 
-// A backup gives the server a new master_replid between the two connections, so they disagree on its incarnation. The
+// A backup gives Redis a new master_replid between the two connections, so they disagree on its incarnation. The
 // follower then sends a report, which is meant for a node that has lost data. If the node took it, the node would count
 // as having lost data for the leader too.
 func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
@@ -328,7 +328,7 @@ func TestAReportOnAnOlderConnectionLeavesANodeThatRemembersAlone(t *testing.T) {
 	}
 }
 
-// A silent reconnect would hide the restart, in which the server may have lost data.
+// A silent reconnect would hide the restart, in which Redis may have lost data.
 func TestAConnectionThatBrokeStaysBroken(t *testing.T) {
 	server := redistest.Start(t)
 	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
@@ -402,7 +402,7 @@ func TestACertificateMustBeSignedByTheGivenCA(t *testing.T) {
 	connectAndLoad(t, newNode(t, redisnode.Config{Addr: addr, CA: ca}))
 }
 
-// forwardConnections passes each connection on to the server at addr, until the listener is closed.
+// forwardConnections passes each connection on to the Redis at addr, until the listener is closed.
 func forwardConnections(listener net.Listener, addr string) {
 	for {
 		client, err := listener.Accept()
@@ -438,7 +438,7 @@ func TestABusyServerIsNamed(t *testing.T) {
 	}
 }
 
-// awaitInfo waits until a server's INFO has a text.
+// awaitInfo waits until the INFO of a Redis has a text.
 func awaitInfo(t *testing.T, client *redis.Client, text string) {
 	t.Helper()
 	testenv.Await(t, "INFO has "+text, func() (string, bool) {

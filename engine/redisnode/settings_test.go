@@ -91,7 +91,7 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 			if promotion == "command" {
 				testenv.NoError(t, client.Do(ctx, "REPLICAOF", "NO", "ONE").Err())
 			} else {
-				// After a restart, INFO does not show that the server was a replica. So permitd must end its connection
+				// After a restart, INFO does not show that Redis was a replica. So permitd must end its connection
 				// to the primary, and store with the next vote that the node is not durable.
 				if _, err := conn.Record(ctx); err == nil {
 					t.Error("the node has a replica now, and its record goes on saying that it is durable")

@@ -81,7 +81,7 @@ func (s *State) revoke(r *request, reason string) {
 	s.emit(Event{Revoked: l})
 }
 
-// Revoked returns the revoked leases that have not ended, by fence, for a replica that may have missed the events.
+// Revoked returns the revoked leases that have not ended, by fence, for a server that may have missed the events.
 func (s *State) Revoked() []*Lease { return s.revoked.Values() }
 
 func (l *Lease) revokedError() *Error {

@@ -25,7 +25,7 @@ const (
 	wantBytes = 200
 	// waiterBytes is added for a poller between its calls, which keeps its waiter but no call.
 	waiterBytes = 300
-	// callBytes is added while a replica waits for the grant, or renews the lease.
+	// callBytes is added while a server waits for the grant, or renews the lease.
 	callBytes = 800
 	// handlerBytes replaces callBytes for a call with an HTTP connection of its own.
 	handlerBytes = 36 << 10
@@ -160,8 +160,8 @@ func (s *State) RefuseNew(err *Error) {
 	s.refusal = err
 }
 
-// isResentWaiter reports whether a replica sends the request again, after a leader had admitted and queued it. The
-// replica marks such a request by setting Told to Never.
+// isResentWaiter reports whether a server sends the request again, after a leader had admitted and queued it. The
+// server marks such a request by setting Told to Never.
 func (a *Acquire) isResentWaiter() bool { return a.Told == Never }
 
 // admit returns an error unless there is room for a new request of size bytes.

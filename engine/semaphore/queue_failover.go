@@ -11,10 +11,10 @@ import (
 // has waited for 60 s and b for 1 s, and b reaches the new leader first. If b got the free permit, it would have
 // overtaken a. So the new leader holds grants back for two reasons:
 //
-//   - The other replicas still have their waiters, and send them again as soon as they reach the new leader. To gather
+//   - The other servers still have their waiters, and send them again as soon as they reach the new leader. To gather
 //     is to wait for that. The engine says when it begins and ends (Gather). Meanwhile a semaphore that had waiters
 //     lately grants nothing.
-//   - Clients of the lost replica must reconnect, which takes longer. So the records count each semaphore's long
+//   - Clients of the lost server must reconnect, which takes longer. So the records count each semaphore's long
 //     waiters, who have waited for ReturnMax (4 s) or more. The leader grants nothing of that semaphore until that
 //     number of long waiters is back, or ReturnMax has passed.
 //
@@ -89,7 +89,7 @@ func (s *State) Premature(a *Acquire) bool {
 	})
 }
 
-// Drain records that the leader's replica is sending its clients away. Long waiters that are cancelled from now on are
+// Drain records that the leading server is sending its clients away. Long waiters that are cancelled from now on are
 // expected back.
 func (s *State) Drain() { s.draining = true }
 

@@ -9,9 +9,9 @@ import (
 )
 
 // This file refuses attempts that arrive too late. A client library that gets no answer asks again through another
-// replica, but its first message may still be on its way.
+// server, but its first message may still be on its way.
 //
-// Say attempt 1 of a call is stuck in replica A. The library sends attempt 2 through replica B, and waits there. Then
+// Say attempt 1 of a call is stuck in server A. The library sends attempt 2 through server B, and waits there. Then
 // attempt 1 reaches the leader. It has the same key, so it would take the request over (retry_answers.go), and the
 // grant would go to a connection that nobody reads. But the request remembers the number 2, so attempt 1 gets
 // ErrSuperseded.
@@ -119,7 +119,7 @@ const (
 	spareDivisor = 32
 )
 
-// CancelCall is Cancel for a call with this key and ID, through whichever replica it was made. Attempts that are still
+// CancelCall is Cancel for a call with this key and ID, through whichever server it was made. Attempts that are still
 // on their way are refused for EndedKept. It fails with ErrOverloaded if memory is full and a flood of cancels has used
 // up their reserve.
 func (s *State) CancelCall(now time.Duration, by Holder, keyName, id string) error {

@@ -61,9 +61,9 @@ type State struct {
 	onSpending func(Spending)
 	// onObserved is the callback that OnObserved has set, or nil.
 	onObserved func(semaphore, cause string)
-	// gathering says that this leader is new, and waits for the replicas to resend their waiters. See Gather.
+	// gathering says that this leader is new, and waits for the servers to resend their waiters. See Gather.
 	gathering bool
-	// draining says that the leader's replica is sending its clients away. See Drain.
+	// draining says that the leading server is sending its clients away. See Drain.
 	draining bool
 
 	// memory counts the estimated bytes of the state, by user.

@@ -10,9 +10,9 @@
 //	defer lease.Release()
 //	return export(lease.Context())
 //
-// Acquire waits in line. The lease is kept alive until it is released, through restarts of servers and proxies. Its
-// context ends when it is lost or revoked, and before anyone else can have the permit, except when an operator breaks
-// the lease: then the permits are free at once. Stop working when it ends, and then release.
+// Acquire waits in the queue. The lease is kept alive until it is released, through restarts of servers and proxies.
+// Its context ends when it is lost or revoked, and before anyone else can have the permit, except when an operator
+// breaks the lease: then the permits are free at once. Stop working when it ends, and then release.
 //
 // A program that ends without Release or Close, by SIGTERM for instance, leaves its leases taken for their TTL, 30 s as
 // a rule. So give Acquire a context of signal.NotifyContext, and return when the lease's context ends.

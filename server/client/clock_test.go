@@ -140,7 +140,7 @@ func TestTheClockOfANewLeaderMayBeBehind(t *testing.T) {
 	s := newScript(t)
 	s.ping(0, 1000*time.Second)
 	l := s.acquire()
-	s.now += 10 * time.Minute // in line, while there was no leader
+	s.now += 10 * time.Minute // in the queue, while there was no leader
 	s.granted(1000*time.Second, 28*time.Second)
 	select {
 	case err := <-l.answer:

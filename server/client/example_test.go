@@ -22,7 +22,7 @@ func exampleClient() (*client.Client, func()) {
 	return s.Client, func() { _ = stop() }
 }
 
-// With several servers, leases and places in line move to the next one when one fails.
+// With several servers, leases and places in the queue move to the next one when one fails.
 func ExampleNew() {
 	c, err := client.New(client.Config{
 		URL: "https://permitd-a.example:7707,https://permitd-b.example:7707", Token: "…",
@@ -301,7 +301,7 @@ func ExampleClient_PutTemplate() {
 // calls can look like an outage too, so a local limit caps the work that has no permit.
 func ExampleIsUnavailable() {
 	down := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(http.StatusBadGateway) // A load balancer answers so when no replica is up.
+		w.WriteHeader(http.StatusBadGateway) // A load balancer answers so when no server is up.
 	}))
 	defer down.Close()
 	c, err := client.New(client.Config{URL: down.URL})

@@ -131,7 +131,7 @@ func ExampleLimiter_Handler_tokens() {
 // While permitd cannot be reached, this process serves up to four requests at once without a permit.
 func ExampleLimiter_Handler_localLimit() {
 	down := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(http.StatusBadGateway) // A load balancer answers so when no replica is up.
+		w.WriteHeader(http.StatusBadGateway) // A load balancer answers so when no server is up.
 	}))
 	defer down.Close()
 	c, err := client.New(client.Config{URL: down.URL})

@@ -49,7 +49,7 @@ func TestEveryReplicaAnswersEverything(t *testing.T) {
 	assert.Equal(t, "X-Request-Id", w.Header()["X-Request-Id"], []string{"mine"})
 	assert.Contains(t, leader.ExpectStatus(200, "GET", "/v1/events", ""), `"by":"anonymous","address":"127.0.0.1"`)
 
-	// A client cannot pass for a replica, with a forged signature or without one.
+	// A client cannot pass for a server, with a forged signature or without one.
 	leader.ExpectStatus(401, "GET", "/v1/semaphores", "", "Permitd-Forwarded: permitd1.e30.e30")
 	a.ExpectStatus(403, "GET", cluster.Path, "")
 	for _, s := range []*servertest.Instance{leader, a} {

@@ -38,7 +38,7 @@ func TestDeprecatedRequestsAreServedOrClearlyRefused(t *testing.T) {
 			`"semaphore":"db","requested":2,"weight":2,"slots":"0-1"`,
 		},
 		{409, "POST", db + "/hold", "create=8", "definition_conflict"},
-		// A ticket is the old form of a place in line.
+		// A ticket is the old form of a place in the queue.
 		{422, "POST", db + "/acquire", "ticket=t00", "bad_ticket"},
 		{422, "POST", db + "/acquire", "ticket=t", "bad_ticket"},
 		{200, "POST", db + "/acquire", "ticket=" + issuedByOldRelease, `"slots":"2"`},

@@ -130,7 +130,7 @@ func TestRemovingAWaiterNeedsAllItsSemaphoresAndIsFinal(t *testing.T) {
 	assert.Contains(t, s.ExpectStatus(200, "POST", path, "reason=too large", ops), `"fence":0`, `"holder":"big-job"`)
 	assert.HasFields(t, w.Expect("refused"), message{"kind": "lease_revoked", "reason": "too large"})
 
-	// A retry with the same key does not get back in line.
+	// A retry with the same key does not get back into the queue.
 	const retry = `{"permits":{"team/gpu":3,"db":1},"wait":"10m","holder":"big-job","key":"k"}`
 	assert.Contains(t, s.ExpectStatus(410, "POST", "/v1/acquire", retry, ops), "too large")
 	assert.Contains(t, s.ExpectStatus(200, "GET", db, "", ops), `"waiting":0`)

@@ -145,7 +145,7 @@ func (p *permitd) breaksAll(name string) {
 // leaseIn returns the lease string of a grant, which begins with {"lease":"…".
 func leaseIn(grant string) string { return strings.Split(grant, `"`)[3] }
 
-// enqueueWaiters has requests wait in line until the test ends.
+// enqueueWaiters has requests wait in the queue until the test ends.
 func (p *permitd) enqueueWaiters(path string, bodies ...string) {
 	for _, body := range bodies {
 		go p.mustRequestWith(http.DefaultClient, "POST", path, body) // which has no deadline

@@ -216,7 +216,7 @@ func (w *world) awaitRecovery() {
 	w.logEvent("all permits can be had from all replicas, after %v", time.Since(began).Round(time.Millisecond))
 }
 
-// awaitIdle waits until nothing is in use and nobody in line. The places of clients that are gone are kept for 15 s.
+// awaitIdle waits until nothing is in use and nobody waits. The places of clients that are gone are kept for 15 s.
 func (w *world) awaitIdle() {
 	ctx, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
 	defer cancel()

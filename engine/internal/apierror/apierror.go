@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Error says why a request was refused, for other reasons than that no permit was free. It travels between replicas as
+// Error says why a request was refused, for other reasons than that no permit was free. It travels between servers as
 // it is. errors.Is compares kinds: errors.Is(err, ErrUnknownLease).
 type Error struct {
 	// Kind is the kind of one of the Err variables of package semaphore. It is stable, so programs may compare it.

@@ -12,7 +12,7 @@ const (
 	// falls all the way at once. A longer timeout instead would delay noticing a dead node.
 	pacedBytesMin = 16 << 10
 	// pacedTime is how long a message should take after a timeout. It is about half of the election timeout, because
-	// other replicas see no sign of life during a message.
+	// other servers see no sign of life during a message.
 	pacedTime = 800 * time.Millisecond
 	// limitLifetime is how long the size limit stays in force after a timeout. The limit must end by itself, because a
 	// follower sends nothing from which it could learn that its link is fast again.

@@ -43,7 +43,7 @@ type Definition struct {
 	TTL time.Duration `json:"ttl"`
 	// TTLMax is the longest TTL that a request may ask for. Default: 1 h, but at least TTL.
 	TTLMax time.Duration `json:"ttl_max"`
-	// MaxWaiters limits the line. Further requests are refused at once. Default: 100,000.
+	// MaxWaiters limits the queue. Further requests are refused at once. Default: 100,000.
 	MaxWaiters int `json:"max_waiters"`
 	// MinHold is how long after its grant a permit is not granted again. Default: 0.
 	MinHold time.Duration `json:"min_hold,omitempty"`
@@ -51,7 +51,7 @@ type Definition struct {
 	HoldMax time.Duration `json:"hold_max,omitempty"`
 	// ExpiresIn is how long a declared semaphore may be unused, and not paused, before it disappears. Default: forever.
 	ExpiresIn time.Duration `json:"expires_in,omitempty"`
-	// Paused stops all grants. The line and the leases stay.
+	// Paused stops all grants. The queue and the leases stay.
 	Paused bool `json:"paused,omitempty"`
 	// ShareBy divides requests into shares (tenants): "user" by authenticated user, and any other value by the request
 	// attribute of that name. The share with the fewest permits is served next. Default: one queue for all.

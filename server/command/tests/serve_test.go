@@ -207,7 +207,7 @@ func TestWhatAFileDeclaresIsThereAfterTheStartAndAfterAChange(t *testing.T) {
 	lists("db\t4\t0\t4\t0\t0s\tok\ngpu\t1\t0\t1\t0\t0s\tok\n")
 }
 
-// Two replicas on three Redis nodes are restarted in turn, while some clients hold permits and others compete for them.
+// Two servers on three Redis nodes are restarted in turn, while some clients hold permits and others compete for them.
 func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 	t.Parallel()
 	var nodes []string
@@ -272,7 +272,7 @@ func TestReplicasAreRestartedInTurnAndNoClientLosesALease(t *testing.T) {
 		work.Go(func() { compete(c) })
 	}
 
-	// Each replica is restarted twice, and grants must go on after each restart.
+	// Each server is restarted twice, and grants must go on after each restart.
 	for round := range 4 {
 		stop[round%2]()
 		start(round % 2)

@@ -29,7 +29,7 @@ const (
 	// statePercent is the part of the memory above baseBytes that waiters, leases and semaphores may take. What remains
 	// is for their quota's reserve, for connections and for garbage.
 	statePercent = 60
-	// clusterPercent replaces statePercent if there are other replicas, because a new leader loads and renews all
+	// clusterPercent replaces statePercent if there are other servers, because a new leader loads and renews all
 	// leases while it still has its copies of its own clients' leases.
 	clusterPercent = 45
 	// chartsDivisor divides the limit to give the part for the console's charts.

@@ -60,7 +60,7 @@ func (c *creation) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 }
 
 // oldTicket matches a ticket that release 0.1 issued. A ticket was that release's form of a place, which gives a retry
-// its position in the queue back. The old queue is gone, so such a request starts at the end of the line.
+// its position in the queue back. The old queue is gone, so such a request starts at the end of the new one.
 var oldTicket = regexp.MustCompile(`^[0z][0-9a-z]+$`)
 
 // oldTicketMin is the length of the shortest ticket, in characters.

@@ -244,7 +244,7 @@ func LeaseInfoOf(l *engine.LeaseInfo, who *auth.Principal) LeaseInfo {
 	return VisibleLease(result.withDeprecated(l), who)
 }
 
-// WaiterInfo is a request in line, as lists show it.
+// WaiterInfo is a request in the queue, as lists show it.
 type WaiterInfo struct {
 	// The request's id, which its lease will have too. It changes each time the client asks again.
 	ID string `json:"id"`

@@ -85,7 +85,7 @@ func (a *Authority) CheckRevocation(who *Principal) (*Principal, error) {
 	case who.secretID != "" && who.secretID != a.secretID():
 		return nil, unauthenticated("the token was revoked: the signing secret was replaced")
 	case who.For != "":
-		// The replica that forwarded this request has the original token, and checks it.
+		// The server that forwarded this request has the original token, and checks it.
 	case who.Issuer != "" && !a.issuerStillAllows(who):
 		return nil, unauthenticated(
 			"the token was revoked: no entry of its issuer in the tokens file allows it any more")
@@ -166,7 +166,7 @@ func (a *Authority) mayIssue(issuer, subject *Principal) error {
 	return issuer.mayDelegate(subject)
 }
 
-// Sign returns a string that proves the principal to every replica, without being stored. A string that was signed for
+// Sign returns a string that proves the principal to every server, without being stored. A string that was signed for
 // one purpose is not accepted for another.
 func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
 	text, err := stablejson.Marshal(who)
@@ -200,8 +200,7 @@ func (a *Authority) SemaphoresByHash(user, hash string) []string {
 	return nil
 }
 
-// Verify returns the principal in a string that Sign has made. The error is engine.ErrNoLeader while this replica
-// cannot tell.
+// Verify returns the principal in a string from Sign. The error is engine.ErrNoLeader while this server cannot tell.
 func (a *Authority) Verify(signed, purpose string) (*Principal, error) {
 	// The ID is read before the signature is checked, because the secret may be replaced meanwhile.
 	who := &Principal{secretID: a.secretID()}

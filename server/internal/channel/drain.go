@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/server/internal/api"
 )
 
-// This file sends clients to other replicas: when the server stops, and when it is cut off from its cluster.
+// This file sends clients to other servers: when this server stops, and when it is cut off from its cluster.
 
 const (
 	// A client that is sent away is told a random delay between reconnectMin and reconnectMax, so that not all clients
@@ -21,9 +21,9 @@ const (
 	// lingerWhileDraining replaces lingerTime during a shutdown.
 	lingerWhileDraining = 100 * time.Millisecond
 
-	// cutOffCheckEvery is how often a replica checks whether it has lost contact with the leader.
+	// cutOffCheckEvery is how often a server checks whether it has lost contact with the leader.
 	cutOffCheckEvery = 200 * time.Millisecond
-	// shedEvery is how often a replica that stays cut off closes its lease channels. If all replicas are cut off, this
+	// shedEvery is how often a server that stays cut off closes its lease channels. If all servers are cut off, this
 	// keeps clients from racing from one to the next.
 	shedEvery = 2 * time.Second
 )
@@ -75,8 +75,8 @@ func (hub *Hub) lingerTime() time.Duration {
 	return lingerTime
 }
 
-// ShedWhileCutOff closes the lease channels while this replica has no contact with a leader, so that their clients try
-// another replica. It runs until ctx ends.
+// ShedWhileCutOff closes the lease channels while this server has no contact with a leader, so that their clients try
+// another server. It runs until ctx ends.
 func (hub *Hub) ShedWhileCutOff(ctx context.Context) {
 	for pause := cutOffCheckEvery; ; {
 		select {
@@ -94,7 +94,7 @@ func (hub *Hub) ShedWhileCutOff(ctx context.Context) {
 	}
 }
 
-// stoppedForGood reports whether this replica will never have a leader again, as after its data has moved away.
+// stoppedForGood reports whether this server will never have a leader again, as after its data has moved away.
 func (hub *Hub) stoppedForGood() bool {
 	select {
 	case <-hub.engine.Failed():

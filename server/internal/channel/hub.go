@@ -22,7 +22,7 @@
 //	release_on_disconnect.go  what becomes of a permit when its connection ends, also for hold streams
 //	watches.go                a connection's side of its watches
 //	rights.go, revoke.go      tokens that end while a connection is open, and clients that know no "revoked"
-//	keepalive.go, drain.go    silent clients, and sending clients to other replicas
+//	keepalive.go, drain.go    silent clients, and sending clients to other servers
 //
 // # Adding a message
 //

@@ -20,7 +20,7 @@ const (
 )
 
 // Tick runs every second, so that connections need no timers of their own. It also closes those whose token was
-// revoked, and all of them if this replica finds no leader.
+// revoked, and all of them if this server finds no leader.
 func (hub *Hub) Tick(now time.Time) {
 	leaderless := hub.engine.Leaderless()
 	for _, c := range hub.all() {

@@ -37,7 +37,7 @@ import (
 // close. The grace never exceeds the TTL, and the client libraries ask for one by default. To free its permit at once,
 // the browser client permitd.js sends "release" when its page is left. If the tab crashes, the grace applies.
 //
-// While a lease lives, its client can attach it over a new connection to any replica. Say a tab uses the WebSocket
+// While a lease lives, its client can attach it over a new connection to any server. Say a tab uses the WebSocket
 // directly, and holds a lease with a TTL of 60 s and no grace:
 //
 //   - The tab is closed. The browser closes the connection, and the next waiter gets the permit at once.

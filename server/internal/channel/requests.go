@@ -24,9 +24,9 @@ import (
 //	waiting    the request is queued, or moves in the queue   waiting     "waiting"
 //	           it is granted                                  held        "granted"
 //	           it is refused, or the token loses its right    (ended)     "refused"
-//	           the replica stops for good, as after a move    (ended)     closeRestart
+//	           the server stops for good, as after a move     (ended)     closeRestart
 //	consuming  it is granted (all else is as in waiting)      (ended)     "consumed"
-//	           the replica stops for good                     (ended)     "refused"
+//	           the server stops for good                      (ended)     "refused"
 //	held       the lease is renewed                           held        "renewed" or "expiring"
 //	           it is revoked                                  held        "revoked"
 //	           it is revoked, and the client knows no revoke  (ended)     "lost"
@@ -261,10 +261,10 @@ func (c *channel) handleEvent(r *channelRequest, e engine.Event) {
 // needsAnotherServer reports whether a request that has failed with err should close the channel instead of being
 // refused. The caller holds mu.
 func (c *channel) needsAnotherServer(r *channelRequest, err error) bool {
-	if r.granted() { // No leader answered a renewal, but another replica may find one.
+	if r.granted() { // No leader answered a renewal, but another server may find one.
 		return true
 	}
-	// The request may have been granted, and no leader will get this replica's cancel. After a refusal, the client
+	// The request may have been granted, and no leader will get this server's cancel. After a refusal, the client
 	// would not cancel either. After a close it asks again, and so collects or cancels the grant.
 	return r.state == stateWaiting && errors.Is(err, engine.ErrNoLeader) && c.hub.stoppedForGood()
 }

@@ -43,7 +43,7 @@ func IsRepeatable(err error) bool {
 	return ok
 }
 
-// OnLeader makes a handler run on the leader: other replicas forward the request.
+// OnLeader makes a handler run on the leader: other servers forward the request.
 func (m *Member) OnLeader(h httpio.Handler) httpio.Handler {
 	return m.acrossFailover(func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 		leader, changed := m.engine.Leader()
@@ -81,7 +81,7 @@ func (m *Member) acrossFailover(attempt httpio.Handler) httpio.Handler {
 				return m.presenter.NoLeader()
 			}
 			if m.leaderServes() || !mayWait() {
-				// A client that has given up may have sent its change to another replica.
+				// A client that has given up may have sent its change to another server.
 				if waited && admission.Gone(r, httpio.DisconnectProbe(w)) {
 					return httpio.ErrClientLeft
 				}
@@ -95,7 +95,7 @@ func (m *Member) acrossFailover(attempt httpio.Handler) httpio.Handler {
 	}
 }
 
-// leaderServes reports whether this replica is connected to the leader, or leads and has loaded the state.
+// leaderServes reports whether this server is connected to the leader, or leads and has loaded the state.
 func (m *Member) leaderServes() bool {
 	if !m.leads() {
 		return m.engine.Ready(NoWait) == nil
@@ -105,7 +105,7 @@ func (m *Member) leaderServes() bool {
 }
 
 // expectsLeader reports whether r should wait here for a leader. In an outage it should not, so that its client learns
-// the cause or tries another replica.
+// the cause or tries another server.
 func (m *Member) expectsLeader(r *http.Request) bool {
 	// Only the requests that this server makes for a watch bring their principal along. A watch asks again by itself.
 	isWatch := httpio.PrincipalIn(r.Context()) != nil
@@ -116,7 +116,7 @@ func (m *Member) expectsLeader(r *http.Request) bool {
 	nodes := m.engine.Nodes()
 	answering := 0
 	for _, n := range nodes {
-		// When this replica loses an election, the nodes that voted for the winner are listed as down for a moment.
+		// When this server loses an election, the nodes that voted for the winner are listed as down for a moment.
 		if n.State != quorum.NodeDown || n.Refused {
 			answering++
 		}

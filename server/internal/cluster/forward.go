@@ -23,17 +23,17 @@ import (
 	"github.com/permitd/permitd/server/internal/resend"
 )
 
-// Only the leader has the state, so this file makes the other replicas reverse proxies for it. A forwarded request
+// Only the leader has the state, so this file makes the other servers reverse proxies for it. A forwarded request
 // names its user in a header that is signed with the cluster's secret. Acquires, renewals and releases are not
 // forwarded here: the engine sends them over one connection to Path (link.go).
 
 const (
-	// Path is the route that only other replicas may call.
+	// Path is the route that only other servers may call.
 	Path = "/v1/replica"
-	// linkMessageBytesMax is the largest message between replicas, in bytes. After a change of leader, 100,000
+	// linkMessageBytesMax is the largest message between servers, in bytes. After a change of leader, 100,000
 	// clients may ask at once.
 	linkMessageBytesMax = 64 << 20
-	// linkSilenceTimeout is the timeout of a read or write between replicas. A healthy link is never idle for that
+	// linkSilenceTimeout is the timeout of a read or write between servers. A healthy link is never idle for that
 	// long, because a follower asks for the leader's clock every second.
 	linkSilenceTimeout = 5 * time.Second
 	linkDialTimeout    = 3 * time.Second
@@ -94,7 +94,7 @@ func (m *Member) newProxy(announced string, leader announcement, target *url.URL
 			who := httpio.PrincipalIn(r.In.Context()) // Forward made this copy for the request.
 			r.Out.Header.Set(ForwardedHeader, m.signRequest(who, r.Out.Method+" "+r.Out.URL.RequestURI()))
 			resend.Prevent(r.Out.Header) // If net/http resent a change, it could be applied twice.
-			// A replica repeats its own requests when they fail.
+			// A server repeats its own requests when they fail.
 			if isPlainRead(r.In) || r.In.URL.Path == Path {
 				r.Out = retryIfSilent(r.Out, transport)
 			}
@@ -107,7 +107,7 @@ func (m *Member) newProxy(announced string, leader announcement, target *url.URL
 				transport.CloseIdleConnections()
 			}
 			for _, name := range []string{"Cache-Control", "X-Content-Type-Options", "X-Request-Id"} {
-				r.Header.Del(name) // This replica has set its own.
+				r.Header.Del(name) // This server has set its own.
 			}
 			return checkPathKnown(r)
 		},
@@ -151,7 +151,7 @@ func (b forwardedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This replica knows the
+// checkPathKnown returns errLeaderLacksPath if the leader answers that it has no such route. This server knows the
 // route, since it forwarded the request, so the leader must run an older release.
 func checkPathKnown(r *http.Response) error {
 	if r.StatusCode != http.StatusNotFound {
@@ -188,7 +188,7 @@ var (
 func (m *Member) Forward(
 	w http.ResponseWriter, r *http.Request, who *auth.Principal, leader engine.Leader, changed <-chan struct{},
 ) error {
-	if leader.ID == "" || IsForwarded(r) { // Only the client's own replica forwards a request.
+	if leader.ID == "" || IsForwarded(r) { // Only the client's own server forwards a request.
 		return repeatableError{m.presenter.NoLeader()}
 	}
 	to, err := m.proxies.forLeader(leader.Announce, m)
@@ -219,7 +219,7 @@ func (m *Member) Forward(
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header)) // Without a span, this does nothing.
 	// ReverseProxy would drop the headers that Connection names, which the leader obeys when it is asked directly.
 	r.Header.Del("Connection")
-	// After relaying a 100 Continue, ReverseProxy would clear this replica's response headers, such as those for CORS.
+	// After relaying a 100 Continue, ReverseProxy would clear this server's response headers, such as those for CORS.
 	r.Header.Del("Expect")
 	connected, err := to.relay(w, r)
 	if err != nil {
@@ -264,7 +264,7 @@ func (p *proxy) explainFailure(r *http.Request, connected bool, err error) error
 	return failure
 }
 
-// CanForward reports whether another replica leads and is reachable, and r has not been forwarded already.
+// CanForward reports whether another server leads and is reachable, and r has not been forwarded already.
 func (m *Member) CanForward(r *http.Request, leader engine.Leader) bool {
 	return !leader.Self && !IsForwarded(r) && m.engine.Ready(NoWait) == nil
 }

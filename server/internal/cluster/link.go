@@ -27,11 +27,11 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// This file connects a replica to the leader. The leader announces its address and its certificate on the nodes. Each
-// other replica opens one WebSocket to that address, over which its engine sends all requests about leases.
+// This file connects a server to the leader. The leader announces its address and its certificate on the nodes. Each
+// other server opens one WebSocket to that address, over which its engine sends all requests about leases.
 // forward.go passes on the other requests.
 
-// dialServer connects to another replica. The connection fails soon after the machine at its other end has vanished.
+// dialServer connects to another server. The connection fails soon after the machine at its other end has vanished.
 func (m *Member) dialServer(ctx context.Context, network, address string) (net.Conn, error) {
 	if m.customDial != nil {
 		return m.customDial(ctx, network, address)
@@ -44,10 +44,10 @@ func (m *Member) dialServer(ctx context.Context, network, address string) (net.C
 	return c, err
 }
 
-// announcement is what a leader writes to the nodes, so that other replicas can reach it.
+// announcement is what a leader writes to the nodes, so that other servers can reach it.
 type announcement struct {
 	URL string
-	// Fingerprint is the SHA-256 of the certificate for replicas, if the server uses TLS.
+	// Fingerprint is the SHA-256 of the certificate for other servers, if the leader uses TLS.
 	Fingerprint string
 }
 
@@ -78,10 +78,10 @@ func AddressIn(text string) string {
 	return a.URL
 }
 
-// linkName is the TLS server name (SNI) that a replica sends to get the linkCertificate.
+// linkName is the TLS server name (SNI) that a server sends to get the linkCertificate.
 const linkName = "replica.permitd.internal"
 
-// linkCertificate is a self-signed certificate that each process makes, and that other replicas trust by its announced
+// linkCertificate is a self-signed certificate that each process makes, and that other servers trust by its announced
 // fingerprint. It is separate from the certificate for clients, so that operators can replace the latter at any time.
 type linkCertificate struct {
 	certificate tls.Certificate
@@ -108,9 +108,9 @@ func fingerprintOf(der []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// config returns a copy of forClients that presents c to replicas, and its usual certificate to everyone else. The copy
-// allows only HTTP/1.1. forClients must come from [admission.QueueHandshakes]. Replicas skip that queue, because they
-// connect to a new leader just when the old leader's clients do.
+// config returns a copy of forClients that presents c to peers, and its usual certificate to everyone else. The copy
+// allows only HTTP/1.1. forClients must come from [admission.QueueHandshakes]. Other servers skip that queue, since
+// they connect to a new leader just when the old leader's clients do.
 func (c *linkCertificate) config(forClients *tls.Config) *tls.Config {
 	forClients = forClients.Clone()
 	forClients.NextProtos = []string{"http/1.1"}
@@ -194,8 +194,7 @@ func (m *Member) ServeFollower(w http.ResponseWriter, r *http.Request, who *auth
 	if !leader.Self {
 		return m.presenter.NoLeader()
 	}
-	// Since the request was authenticated, this reign may have begun with a new secret. A replica must not join without
-	// that secret.
+	// This reign may have begun with a new secret since the request was authenticated. No server may join without it.
 	if _, err := m.VerifyForwarded(r); err != nil {
 		return err
 	}
@@ -211,7 +210,7 @@ func (m *Member) ServeFollower(w http.ResponseWriter, r *http.Request, who *auth
 	return nil
 }
 
-// link is a connection between two replicas.
+// link is a connection between two servers.
 type link struct{ socket *websocket.Conn }
 
 func newLink(socket *websocket.Conn) link {

@@ -1,13 +1,13 @@
-// Package cluster lets each replica reach the leader, which alone has the state.
+// Package cluster lets each server reach the leader, which alone has the state.
 //
 // Requests about leases go through the engine, over one WebSocket that [Member.Dial] opens. All other requests are
 // forwarded whole: a route that is wrapped in [Member.OnLeader] runs its handler on the leader.
 //
 //	link.go       the leader's announcement and certificate, and that WebSocket
 //	forward.go    the reverse proxy to the leader
-//	signature.go  how a replica proves whose request it forwards
+//	signature.go  how a server proves whose request it forwards
 //	failover.go   what a request does while the leader changes, and when it may be repeated
-//	files.go      the reports of files that a replica cannot use
+//	files.go      the reports of files that a server cannot use
 package cluster
 
 import (
@@ -28,17 +28,17 @@ import (
 
 // Config is what a member needs. Auth, Draining and Log are required.
 type Config struct {
-	// Advertise is the host:port at which other replicas reach this one. It is empty if there are no other replicas.
+	// Advertise is the host:port at which other servers reach this one. It is empty if there are no other servers.
 	Advertise string
 	// AdvertiseFunc returns the address to use instead of Advertise. It must not block. Default: Advertise is used.
 	AdvertiseFunc func() string
-	// Dial connects to the address that another replica advertises. Default: TCP.
+	// Dial connects to the address that another server advertises. Default: TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// TLS says that this replica serves HTTPS, with the configuration that ServerTLS returns.
+	// TLS says that this server serves HTTPS, with the configuration that ServerTLS returns.
 	TLS bool
-	// Auth signs and verifies the requests between replicas. It is not used before Attach.
+	// Auth signs and verifies the requests between servers. It is not used before Attach.
 	Auth *auth.Authority
-	// Policies is the host that must have loaded its policies before this replica serves as the leader. It may be nil.
+	// Policies is the host that must have loaded its policies before this server serves as the leader. It may be nil.
 	Policies *policies.Host
 	// WatchedFiles reports for each flag, without its dashes, whether the flag's file is unusable.
 	WatchedFiles   map[string]func() bool
@@ -48,7 +48,7 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// Member is one replica's connection to the others. It is safe for concurrent use.
+// Member is one server's connection to the others. It is safe for concurrent use.
 type Member struct {
 	advertise      string
 	advertiseFunc  func() string
@@ -66,12 +66,12 @@ type Member struct {
 	engine    *engine.Engine
 	presenter *api.Presenter
 
-	// id identifies this process to other replicas.
+	// id identifies this process to other servers.
 	id string
-	// linkTLS is nil if replicas talk plain HTTP.
+	// linkTLS is nil if servers talk plain HTTP.
 	linkTLS *linkCertificate
 	proxies proxies
-	// fileReports is used while this replica leads.
+	// fileReports is used while this server leads.
 	fileReports fileReports
 	// work counts the links of followers, and the goroutine that reports unusable files.
 	work sync.WaitGroup
@@ -119,7 +119,7 @@ func (m *Member) Close() {
 	m.proxies.close()
 }
 
-// ServerTLS returns a copy of forClients that also serves other replicas. It needs Config.TLS.
+// ServerTLS returns a copy of forClients that also serves other servers. It needs Config.TLS.
 func (m *Member) ServerTLS(forClients *tls.Config) *tls.Config { return m.linkTLS.config(forClients) }
 
 func (m *Member) leads() bool {

@@ -11,13 +11,13 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 )
 
-// This file lets one replica prove to another whose request it forwards.
+// This file lets one server prove to another whose request it forwards.
 
-// ForwardedHeader authenticates a request from another replica. Its value is a signed principal, whose field For ties
+// ForwardedHeader authenticates a request from another server. Its value is a signed principal, whose field For ties
 // the signature to one method and URI (see signRequest).
 const ForwardedHeader = "Permitd-Forwarded"
 
-// IsForwarded reports whether a request claims to come from another replica.
+// IsForwarded reports whether a request claims to come from another server.
 func IsForwarded(r *http.Request) bool { return r.Header.Get(ForwardedHeader) != "" }
 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It overwrites
@@ -46,7 +46,7 @@ func (m *Member) signRequest(who *auth.Principal, request string) string {
 
 func requestHash(request string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(request))) }
 
-// VerifyForwarded checks the signature of a request from another replica, and returns the request's original sender.
+// VerifyForwarded checks the signature of a request from another server, and returns the request's original sender.
 func (m *Member) VerifyForwarded(r *http.Request) (*auth.Principal, error) {
 	who, err := m.auth.Verify(r.Header.Get(ForwardedHeader), "forward")
 	request := r.Method + " " + r.RequestURI

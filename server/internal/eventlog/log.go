@@ -64,7 +64,7 @@ type Log struct {
 	engine *engine.Engine
 	audit  auditStore
 
-	// prefix begins each id. It distinguishes the ids from those of other replicas and of earlier runs.
+	// prefix begins each id. It distinguishes the ids from those of other servers and of earlier runs.
 	prefix string
 	// savedUpTo is the number of the last audit event that is stored.
 	savedUpTo atomic.Int64

@@ -8,7 +8,7 @@
 //	response.go   answers and problems
 //	pages.go      lists that come in pages
 //	writer.go     the http.ResponseWriter that the middleware passes to a handler
-//	websocket.go  the upgrade to a WebSocket, for clients and other replicas
+//	websocket.go  the upgrade to a WebSocket, for clients and other servers
 package httpio
 
 import (

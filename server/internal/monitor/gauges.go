@@ -190,7 +190,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	if ahead, err := m.sources.Engine.CalendarAhead(m.ctx); err == nil { // This succeeds only on the leader.
 		gauge(calendarAhead, ahead.Seconds())
 		m.collectSemaphores(gauge)
-		templates, _ := m.sources.Engine.Templates(m.ctx) // There are none if this replica has just stopped leading.
+		templates, _ := m.sources.Engine.Templates(m.ctx) // There are none if this server has just stopped leading.
 		for _, t := range templates {
 			gauge(templateEmptied, oneIf(t.Emptied), t.Pattern)
 		}
@@ -212,7 +212,7 @@ func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...str
 		}
 		sums[label].add(v)
 	})
-	if err != nil { // This replica no longer leads, and partial sums would mislead.
+	if err != nil { // This server no longer leads, and partial sums would mislead.
 		return
 	}
 	for label, sum := range sums {

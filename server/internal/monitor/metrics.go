@@ -252,7 +252,7 @@ func (m meter) OfTemplate(pattern string) engine.Meter {
 	return meter{Monitor: m.Monitor, template: pattern}
 }
 
-// Elected counts an election that this replica has won.
+// Elected counts an election that this server has won.
 func (m meter) Elected(why string) {
 	m.elected.WithLabelValues(why).Inc()
 	m.deprecated.coldStarts.WithLabelValues().Add(oneIf(why == "cold_start"))

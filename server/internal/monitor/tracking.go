@@ -77,7 +77,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 			labelled.Offer(v.Name, trackingScore(v, load, labels[v.Name]), struct{}{})
 		}
 	})
-	if err != nil { // Another replica leads.
+	if err != nil { // Another server leads.
 		return loads
 	}
 	m.admitNewcomers(newcomers.Best(), &labelled, span)
@@ -141,7 +141,7 @@ func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []semaphore.Templ
 // scanPage is how many semaphores one step of the leader reads; it grants permits between the steps.
 const scanPage = 100
 
-// EachSemaphore calls do for all semaphores, in the order of their names. It fails if this replica does not lead.
+// EachSemaphore calls do for all semaphores, in the order of their names. It fails if this server does not lead.
 func (m *Monitor) EachSemaphore(do func(*engine.Semaphore)) error {
 	for after := ""; ; {
 		found, more, err := m.sources.Engine.Semaphores(m.ctx, "", after, scanPage)

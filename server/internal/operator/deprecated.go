@@ -19,7 +19,7 @@ func (f deprecatedLeaseFilter) matchesPrincipal(l *api.LeaseInfo) bool {
 	return f.Principal == "" || f.Principal == l.Principal
 }
 
-// withDeprecatedWaiters adds the field "others", for the waiters at other replicas. It is always empty, since the
+// withDeprecatedWaiters adds the field "others", for the waiters at other servers. It is always empty, since the
 // leader lists all waiters.
 func (op *Handlers) withDeprecatedWaiters(waiters api.List[api.WaiterInfo]) any {
 	return struct {

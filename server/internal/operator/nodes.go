@@ -45,7 +45,7 @@ func (op *Handlers) nodes() api.Nodes {
 	return result.WithDeprecated()
 }
 
-// ShowNodes answers with what the leader sees, or without a leader with what this replica sees.
+// ShowNodes answers with what the leader sees, or without a leader with what this server sees.
 //
 //	@Summary		Show the leader and the nodes
 //	@Description	The leader is the server that decides on all grants. The nodes, which are Redis servers or a local \
@@ -59,7 +59,7 @@ func (op *Handlers) nodes() api.Nodes {
 func (op *Handlers) ShowNodes(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	if leader, changed := op.engine.Leader(); op.cluster.CanForward(r, leader) {
 		err := op.cluster.Forward(w, r, who, leader, changed)
-		if !cluster.IsRepeatable(err) { // If the leader has just gone, this replica answers.
+		if !cluster.IsRepeatable(err) { // If the leader has just gone, this server answers.
 			return err
 		}
 	}
@@ -75,7 +75,7 @@ type RecoverRequest struct {
 	deprecatedRecover
 }
 
-// RecoverNodes goes on without nodes that are lost for good. It works on every replica, since there may be no leader.
+// RecoverNodes goes on without nodes that are lost for good. It works on every server, since there may be no leader.
 //
 //	@Summary		Go on without nodes that are lost for good
 //	@Description	Tells permitd to stop waiting for these nodes. That can lose data, so first read the manual's page \

@@ -24,7 +24,7 @@ type UpgradeStatus struct {
 	Newest int `json:"newest"` // The newest format that this server's release knows.
 }
 
-// ShowUpgrade answers on every replica, since the leader may run an older release.
+// ShowUpgrade answers on every server, since the leader may run an older release.
 //
 //	@Summary		Show the storage format
 //	@Description	If `format` is lower than `newest`, an upgrade has not been finished yet.

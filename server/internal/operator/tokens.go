@@ -38,8 +38,7 @@ type SignedToken struct {
 	ExpiresMS int64  `json:"expires_in_ms"` // For how many milliseconds the token is valid.
 }
 
-// MakeToken makes a token that a web page or a job can use for a while. It is signed, not stored, and works at every
-// replica.
+// MakeToken makes a temporary token for a web page or a job. It is signed, not stored, and works at every server.
 //
 //	@Summary		Make a signed token
 //	@Description	Makes a short-lived token for a web page or a job.
@@ -96,7 +95,7 @@ func (op *Handlers) MakeToken(w http.ResponseWriter, r *http.Request, who *auth.
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
 func (op *Handlers) RotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	// An older storage format allows no rotation. This replica says so itself, since the leader may lack the route.
+	// An older storage format allows no rotation. This server says so itself, since the leader may lack the route.
 	if format := op.engine.Format(); format > 0 && format < engine.FormatKeyring {
 		return op.rotateSecretHere(w, r, who)
 	}

@@ -41,7 +41,7 @@ func Serve(t *testing.T, change ...func(*server.Config)) *Instance {
 	return ServeOn(t, []engine.Node{quorum.NewMemory("memory")}, change...)
 }
 
-// ServeOn starts a server on the given nodes, which other replicas may share.
+// ServeOn starts a server on the given nodes, which other servers may share.
 func ServeOn(t *testing.T, nodes []engine.Node, change ...func(*server.Config)) *Instance {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -125,7 +125,7 @@ func ServeCluster(t *testing.T, n int, change ...func(*server.Config)) []*Instan
 	return list
 }
 
-// AwaitLeader waits until one of the replicas leads, and returns it and the others.
+// AwaitLeader waits until one of the servers leads, and returns it and the others.
 func AwaitLeader(t *testing.T, list []*Instance) (leader *Instance, others []*Instance) {
 	t.Helper()
 	testenv.Await(t, "one leads", func() ([]string, bool) {

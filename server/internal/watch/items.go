@@ -45,7 +45,7 @@ type queuedWaiter struct {
 	limits *api.Limits
 }
 
-// readTopic reads a topic through the REST API, so that watches and REST agree on every replica. For the topic
+// readTopic reads a topic through the REST API, so that watches and REST agree on every server. For the topic
 // "semaphores", it reads one page of the semaphores that match patterns, where nil matches all. truncated is true if
 // there are more pages.
 func (ts *Topics) readTopic(topic string, patterns []string) (items []*topicItem, truncated bool, err error) {

@@ -31,7 +31,7 @@ type reader struct {
 	nesting *nesting
 }
 
-// waiter is a request in line with only those Wants that the asker sees.
+// waiter is a request in the queue with only those Wants that the asker sees.
 type waiter struct {
 	semaphore.WaiterDetail
 	// partlyHidden means that the request also has Wants that the asker does not see.
