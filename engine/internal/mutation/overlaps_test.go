@@ -91,7 +91,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a freeze fails for a deleted inner template", "freeze.go", twin + "^a_freeze$",
-		edit{"errors.Is(err, rules.ErrUnknownTemplate) &&", "!MUTANT && errors.Is(err, rules.ErrUnknownTemplate) &&"},
+		edit{"errors.Is(err, semaphore.ErrUnknownTemplate) &&", "!MUTANT && errors.Is(err, semaphore.ErrUnknownTemplate) &&"},
 	},
 	{
 		"a freeze goes on without its template", "freeze.go", twin + "^a_freeze$",
@@ -107,7 +107,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a freeze fails for a deleted semaphore", "freeze.go", twin + "^a_freeze$",
-		off("errors.Is(err, rules.ErrUnknownSemaphore)"),
+		off("errors.Is(err, semaphore.ErrUnknownSemaphore)"),
 	},
 	{
 		"a freeze replaces a semaphore's reason", "freeze.go", twin + "^a_freeze$",
