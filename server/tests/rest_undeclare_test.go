@@ -4,16 +4,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/operator"
 	"github.com/permitd/permitd/server/internal/servertest"
+	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // The rules of adoption are tested in engine/semaphore. This file has what the route adds to them.
 
 func TestUndeclareHonoursIfMatchAndIsAuditedOnce(t *testing.T) {
 	t.Parallel()
-	s := servertest.Serve(t)
+	var log testio.Buffer
+	s := servertest.Serve(t, func(c *server.Config) { c.Log = log.Logger() })
 	const undeclare = db + "/undeclare"
 	s.ExpectStatus(404, "POST", undeclare, "")
 	s.ExpectStatus(201, "PUT", db, "limit=1")
@@ -34,6 +37,8 @@ func TestUndeclareHonoursIfMatchAndIsAuditedOnce(t *testing.T) {
 	if got := strings.Count(events, `"reason":"undeclared"`); got != 1 {
 		t.Errorf("got %d events for undeclare in %s, want 1", got, events)
 	}
+	// The list of events drops repetitions by itself, but the server's log does not.
+	assert.Equal(t, "the lines for undeclare in the log", strings.Count(log.String(), "reason=undeclared"), 1)
 }
 
 // The token blind may operate, but not read. So it must learn neither names nor settings.

@@ -249,7 +249,7 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 	refused := permitd(t, "", append(strings.Fields(newProgram), "--url", s.url)...)
 	expectContains(t, "the error", refused.stderr, "must resize the semaphore, as ")
 
-	s.expectOutput("resize db 3")
+	s.expectExit(0, "", "resize db 3", "skip the resize if the callers will name 3")
 	s.expectOutput(oldProgram)
 	s.expectOutput("undeclare db")
 	s.expectOutput(newProgram)
@@ -261,6 +261,7 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 func TestTheWarningsAboutCallersComeOnlyWhereTheyAreTrue(t *testing.T) {
 	t.Parallel()
 	const removesRate, handBack = "removes the rate of db", "to hand it back"
+	const liftsLimits = "any limit that callers pass"
 	for name, c := range map[string]struct{ commands, want string }{
 		"another budget counts the requests": {"template put d* 1 --budget n=5/s,counts=requests", "!" + removesRate},
 		"the budget counts another cost":     {"template put d* 1 --budget requests=5/s,counts=tokens", removesRate},
@@ -270,6 +271,10 @@ func TestTheWarningsAboutCallersComeOnlyWhereTheyAreTrue(t *testing.T) {
 		},
 		"a deleted template has other settings": {
 			"template put d* 1 --ttl 7s; template rm d* --yes; resize db 2", "!" + handBack,
+		},
+		"a new trial lifts the callers' limits": {"template put db* 1 --observe-only", liftsLimits},
+		"a wider template has overridden the callers already": {
+			"template put d* 1; template put db* 1 --observe-only", "!" + liftsLimits,
 		},
 		"an import is meant to stay": {"import -", "!" + handBack},
 	} {
