@@ -45,7 +45,7 @@ func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id,
 	var q fleetlockRequest
 	switch err := json.Unmarshal(body, &q, json.MatchCaseInsensitiveNames(true)); {
 	case err != nil:
-		return "", "", params.Explain(err)
+		return "", "", params.Explain(err, body)
 	case q.Client.ID == "":
 		return "", "", api.BadRequest("id", "client_params.id is missing")
 	case !fleetlockGroup.MatchString(q.Client.Group):

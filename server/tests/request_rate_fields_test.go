@@ -3,6 +3,7 @@ package tests
 import (
 	"fmt"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/server/internal/apitest"
@@ -53,6 +54,23 @@ func TestARateIsAcceptedUpToItsBoundsAndNoFurther(t *testing.T) {
 			"9007199254740993/s", "1/s,burst=9007199254740993", "18446744073709551617/s", "1/s,burst=-1", "1/s,2",
 		} {
 			assert.Contains(t, s.consume(400, "rate="+url.QueryEscape(text)), `"field":"rate"`)
+		}
+	})
+}
+
+func TestTheAdviceForAPeriodOrABurstHasTheUsersNumbers(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		for body, want := range map[string]string{
+			"rate=100&per=1h":                   "100/1h",
+			"rate=7/h&burst=3":                  "7/h,burst=3",
+			`{"per":"year","rate":100}`:         "100/365d",
+			`{"rate":100,"period":"m"}`:         "100/m",
+			`{"limit":7,"window":90,"burst":2}`: "7/90s,burst=2",
+			`{"per":{},"rate":[]}`:              "10/h",
+		} {
+			assert.Contains(t, strings.ReplaceAll(s.consume(400, body), `\"`, ""), " "+want+`"`)
+			s.consume(200, "rate="+url.QueryEscape(want))
+			s.operate(204, "DELETE", db, "")
 		}
 	})
 }

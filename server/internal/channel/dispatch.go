@@ -112,7 +112,7 @@ func decodeAndHandle[M any](text []byte, handle func(*M) error) error {
 // unmarshalHead reads only the fields that all messages of the lease channel have.
 func unmarshalHead(text []byte, h *api.Head) error {
 	const advice = howToSend + "; the types are " + clientTypes
-	if e, ok := errors.AsType[*params.Error](params.Explain(json.Unmarshal(text, h))); ok {
+	if e, ok := errors.AsType[*params.Error](params.Explain(json.Unmarshal(text, h), text)); ok {
 		h.Ref = cmp.Or(h.Ref, readableRef(text))
 		if e.Field != "" && e.Field != "type" && e.Field != "ref" { // The advice would not help with that field.
 			return api.BadRequest(e.Field, "%s", e.Detail)

@@ -8,6 +8,11 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // This file describes for an error message what a Go type accepts.
@@ -15,8 +20,8 @@ import (
 // fieldLike matches what somebody may have meant as the name of a field.
 var fieldLike = regexp.MustCompile(`^[A-Za-z_][\w.*-]*$`)
 
-// unknownField returns the error for a field that the struct type t lacks.
-func unknownField(field string, t reflect.Type) error {
+// unknownField returns the error for a field of the JSON object that the struct type t lacks.
+func unknownField(field string, t reflect.Type, object []byte) error {
 	// Released clients match the first two words.
 	detail := fmt.Sprintf("unknown field %.500q (known: %s)", field, listFields(t))
 	if !fieldLike.MatchString(field) { // A body in YAML or XML, say, is read as a form with one odd name.
@@ -24,9 +29,21 @@ func unknownField(field string, t reflect.Type) error {
 	}
 	isPartOfRate := slices.Contains([]string{"burst", "per", "period", "window"}, field)
 	if isPartOfRate && slices.Contains(appendFields(nil, t), "rate") {
-		detail += "; the period and the burst are written in the field rate, as in 10/h,burst=2"
+		detail += fmt.Sprintf("; the period and the burst are written in the field rate, as in %.64s", meantRate(object))
 	}
 	return &Error{Field: field, Detail: detail, Unknown: true}
+}
+
+// meantRate returns the rate that a JSON object such as {"rate":100,"per":"1h"} means, or an example.
+func meantRate(object []byte) string {
+	var given struct{ Rate, Limit, Burst, Per, Period, Window jsontext.Value }
+	_ = json.Unmarshal(object, &given, json.MatchCaseInsensitiveNames(true)) // The fields before an error are enough.
+	return parse.RateParts{
+		Rate:   Unquote(given.Rate),
+		Limit:  Unquote(given.Limit),
+		Burst:  Unquote(given.Burst),
+		Period: cmp.Or(Unquote(given.Per), Unquote(given.Period), Unquote(given.Window)),
+	}.Join()
 }
 
 // listFields lists the JSON names of the struct type t in the order of their declaration, so declare the usual fields

@@ -319,7 +319,7 @@ func Unmarshal(text []byte, into any) error {
 			return badRequest("limit", "limit must be an integer; %s is a rate, so send it in the field rate", rate[1])
 		}
 	}
-	return Explain(err)
+	return Explain(err, text)
 }
 
 // quotedLiteral matches a number or a boolean in quotes, which is how httpie sends limit=1.
@@ -332,8 +332,8 @@ func fieldOf(e *json.SemanticError) string {
 	return strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
 }
 
-// Explain turns an error of the JSON decoder into an *Error. nil stays nil.
-func Explain(err error) error {
+// Explain turns an error of the JSON decoder for this text into an *Error. nil stays nil.
+func Explain(err error, text []byte) error {
 	if err == nil {
 		return nil
 	}
@@ -342,11 +342,12 @@ func Explain(err error) error {
 		expected, isValueError := errors.AsType[ValueError](e.Err)
 		switch {
 		case errors.Is(e.Err, json.ErrUnknownName):
-			return unknownField(field, e.GoType)
+			return unknownField(field, e.GoType, text)
 		case isValueError:
 			return &Error{Field: field, Detail: fmt.Sprintf("%s must be %s", field, expected), Cause: e.Err}
 		case field == "rate":
-			return badRequest(field, `rate must be a string with one amount and its duration, such as "10/s"`)
+			return badRequest(field, "rate must be a string with one amount and its duration, such as %.64q",
+				meantRate(text))
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
 			return badRequest(field, "%s must be %s, not %.64s", field, describeValue(e.GoType), e.JSONValue)
 		case e.GoType != nil && field != "":

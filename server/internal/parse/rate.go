@@ -1,6 +1,7 @@
 package parse
 
 import (
+	"cmp"
 	"fmt"
 	"math/big"
 	"regexp"
@@ -125,8 +126,8 @@ func respell(count, period string) (joined, withPoint string) {
 	return nonDigit.ReplaceAllString(count, "") + "/" + period, strings.Replace(count, ",", ".", 1) + "/" + period
 }
 
-// CorrectedRate returns the valid rate that a text such as "1,000/h" or "0,5/s" means, or "" if there is none.
-func CorrectedRate(text string) string {
+// correctedRate returns the valid rate that a text such as "1,000/h" or "0,5/s" means, or "" if there is none.
+func correctedRate(text string) string {
 	count, period, _ := strings.Cut(text, "/")
 	joined, corrected := respell(count, period)
 	if groupedAmount.MatchString(text) {
@@ -138,10 +139,39 @@ func CorrectedRate(text string) string {
 	return strings.ReplaceAll(corrected, " ", "")
 }
 
+// RateParts is a rate in the separate flags or fields that other tools take. Any part may be empty or invalid.
+type RateParts struct {
+	Rate, Period, Burst string
+	// Limit is the amount if there is a Period, but no Rate.
+	Limit string
+}
+
+// calendarPeriods has durations for the periods that a rate cannot name.
+var calendarPeriods = map[string]string{"month": "30d", "year": "365d"}
+
+// Join returns the parts as one rate, such as "100/1h,burst=5". An example stands in for an unusable amount or period.
+func (p RateParts) Join() string {
+	if p.Period != "" {
+		p.Rate = cmp.Or(p.Rate, p.Limit)
+	}
+	rate, options, _ := CutOption(p.Rate)
+	amount, ownPeriod, _ := strings.Cut(rate, "/")
+	period := cmp.Or(p.Period, ownPeriod, "s")
+	period = cmp.Or(calendarPeriods[period], period)
+	if _, err := strconv.ParseFloat(period, 64); err == nil {
+		period += "s"
+	}
+	rate = cmp.Or(correctedRate(amount+"/"+period), correctedRate(amount+"/h"), correctedRate("10/"+period), "10/h")
+	if _, err := Amount(p.Burst); err == nil && !strings.Contains(options, "burst") {
+		rate += ",burst=" + p.Burst
+	}
+	return strings.TrimSuffix(rate+","+options, ",")
+}
+
 // BurstExample returns a valid rate with a burst. It has the numbers of a text such as "100/m;burst=5" if possible.
 func BurstExample(text string) string {
 	if part := looseBurst.FindStringSubmatch(text); part != nil {
-		rate := CorrectedRate(part[1])
+		rate := correctedRate(part[1])
 		if _, err := Amount(part[2]); err == nil && rate != "" {
 			return rate + ",burst=" + part[2]
 		}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -79,36 +78,22 @@ func advisedRate(args []string) string {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	flags.ParseErrorsAllowlist.UnknownFlagsHandling = pflag.IgnoreUnknownFlag
-	var rate, limit, budget, period, burst string
+	var parts parse.RateParts
+	var budget string
 	for name, value := range map[string]*string{
-		"rate": &rate, "limit": &limit, "budget": &budget, "burst": &burst,
-		"per": &period, "period": &period, "window": &period,
+		"rate": &parts.Rate, "limit": &parts.Limit, "budget": &budget, "burst": &parts.Burst,
+		"per": &parts.Period, "period": &parts.Period, "window": &parts.Period,
 	} {
 		flags.StringVar(value, name, "", "")
 	}
 	_ = flags.Parse(args) // The flags before an error are enough.
 
 	flag, prefix := "--rate ", ""
-	if name, value, found := strings.Cut(budget, "="); found && rate == "" {
-		flag, prefix, rate = "--budget ", name+"=", value
+	if name, value, found := strings.Cut(budget, "="); found && parts.Rate == "" {
+		flag, prefix = "--budget ", name+"="
+		parts.Rate = value
 	}
-	if period != "" {
-		rate = cmp.Or(rate, limit)
-	}
-	rate, options, _ := parse.CutOption(rate)
-	amount, ownPeriod, _ := strings.Cut(rate, "/")
-	period = cmp.Or(period, ownPeriod, "s")
-	if _, err := strconv.ParseFloat(period, 64); err == nil {
-		period += "s"
-	} else if period == "month" {
-		period = "30d"
-	}
-	rate = cmp.Or(parse.CorrectedRate(amount+"/"+period), parse.CorrectedRate(amount+"/h"),
-		parse.CorrectedRate("10/"+period), "10/h")
-	if _, err := parse.Amount(burst); err == nil && !strings.Contains(options, "burst") {
-		rate += ",burst=" + burst
-	}
-	return flag + cmdline.Quote(strings.TrimSuffix(prefix+rate+","+options, ","))
+	return flag + cmdline.Quote(prefix+parts.Join())
 }
 
 // misplacedRate returns a rate that stands in the place of a number or of a further name, as in "create mail 2/s",
