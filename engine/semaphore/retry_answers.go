@@ -25,14 +25,14 @@ import (
 //
 //	If                                                      the repetition gets
 //	------------------------------------------------------  -----------------------------------------------------------
-//	it is a cancelled or overtaken attempt (retry_attempts.go)        ErrSuperseded
-//	it has the key, but other parameters (retry_fingerprint.go)   ErrKeyReused
+//	its attempt is cancelled or overtaken (isStaleAttempt)  ErrSuperseded
+//	it has the key, but other parameters (isRepeatedBy)     ErrKeyReused
 //	it has waited longer for an exclusive key (yieldsTo)    a new request; the waiter that had the key gets ErrKeyInUse
 //	the request was a consume, and was granted              a grant that is marked as Replayed, and costs nothing
 //	the request has ended, and still has its key (below)    the error for its ending, such as ErrReleased or ErrBroken
 //	the lease is revoked, and no connection would keep it   ErrRevoked
-//	another call has the key exclusively (retry_exclusive_key.go)     ErrKeyInUse
-//	a later call has taken over from it (lease_ownership.go)      ErrSuperseded
+//	another call has the key exclusively (keyInUse)         ErrKeyInUse
+//	a later call has taken over from it (isDisplaced)       ErrSuperseded
 //	data was lost (Rest), and the holder has not renewed    no lease yet (withhold)
 //	or attached the lease since
 //	the lease is uncollected, and pausedOrDisabled          a new request, at the old position
