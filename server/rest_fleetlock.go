@@ -10,7 +10,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/engine"
-	rules "github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
@@ -34,7 +34,7 @@ var fleetlockGroup = regexp.MustCompile(`^[a-zA-Z0-9.-]+$`)
 
 // machineOf returns the id of the machine that asks, and the semaphore of its group. Unlike the rest of the API, the
 // protocol allows unknown fields.
-func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id, semaphore string, err error) {
+func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id, semaphoreName string, err error) {
 	if r.Header.Get("fleet-lock-protocol") != "true" {
 		return "", "", api.BadRequest("fleet-lock-protocol", "the header fleet-lock-protocol: true is missing")
 	}
@@ -51,19 +51,19 @@ func machineOf(w http.ResponseWriter, r *http.Request, who *auth.Principal) (id,
 	case !fleetlockGroup.MatchString(q.Client.Group):
 		return "", "", api.BadRequest("group", "client_params.group must consist of letters, digits, dots and hyphens")
 	}
-	semaphore = "fleetlock/" + q.Client.Group
-	return q.Client.ID, semaphore, who.MayUse(semaphore)
+	semaphoreName = "fleetlock/" + q.Client.Group
+	return q.Client.ID, semaphoreName, who.MayUse(semaphoreName)
 }
 
 // rebootLeases returns the leases that the machine id holds. There is normally at most one.
-func (s *Server) rebootLeases(id, semaphore string) (held []engine.LeaseInfo, err error) {
-	found, _, err := s.engine.Leases(s.ctx, engine.LeaseFilter{Semaphore: semaphore, Holder: id})
+func (s *Server) rebootLeases(id, semaphoreName string) (held []engine.LeaseInfo, err error) {
+	found, _, err := s.engine.Leases(s.ctx, engine.LeaseFilter{Semaphore: semaphoreName, Holder: id})
 	for _, l := range found {
 		if !l.Cooling { // A cooling lease has ended, and is listed only until its min_hold is over.
 			held = append(held, l)
 		}
 	}
-	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == rules.ErrUnknownSemaphore.Kind {
+	if e, ok := errors.AsType[*engine.Error](err); ok && e.Kind == semaphore.ErrUnknownSemaphore.Kind {
 		return nil, nil
 	}
 	return held, err
@@ -78,13 +78,13 @@ func isMachineLease(holder engine.Holder, who *auth.Principal) bool {
 // confirmRebootLease reports whether the machine id holds a lease already. Finding the lease is not enough: this leader
 // may be deposed, or the server of the first call may still cancel the grant. A renewal is committed, and makes every
 // later leader ignore that cancel.
-func (s *Server) confirmRebootLease(id, semaphore string, who *auth.Principal) (bool, error) {
-	held, err := s.rebootLeases(id, semaphore)
+func (s *Server) confirmRebootLease(id, semaphoreName string, who *auth.Principal) (bool, error) {
+	held, err := s.rebootLeases(id, semaphoreName)
 	for _, l := range held {
 		if !isMachineLease(l.Holder, who) || l.Revoked {
 			continue
 		}
-		_, err := s.engine.Renew(s.ctx, semaphore, s.engine.LeaseString(l.ID), 0)
+		_, err := s.engine.Renew(s.ctx, semaphoreName, s.engine.LeaseString(l.ID), 0)
 		return err == nil, err
 	}
 	return false, err
@@ -104,7 +104,7 @@ func (s *Server) confirmRebootLease(id, semaphore string, who *auth.Principal) (
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/pre-reboot [post]
 func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	id, semaphore, err := machineOf(w, r, who)
+	id, semaphoreName, err := machineOf(w, r, who)
 	if err != nil {
 		return err
 	}
@@ -112,12 +112,12 @@ func (s *Server) preReboot(w http.ResponseWriter, r *http.Request, who *auth.Pri
 	// stays taken for a minute after its lease has ended, which would block the next reboot.
 	s.rebooting <- struct{}{}
 	defer func() { <-s.rebooting }()
-	if confirmed, err := s.confirmRebootLease(id, semaphore, who); confirmed || err != nil {
+	if confirmed, err := s.confirmRebootLease(id, semaphoreName, who); confirmed || err != nil {
 		return err
 	}
-	holder := s.trustedProxies.HolderOf(r, who, rules.ViaFleetLock)
+	holder := s.trustedProxies.HolderOf(r, who, semaphore.ViaFleetLock)
 	holder.Name = id
-	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphore, Permits: 1}})
+	pending := newPendingAcquire([]engine.Want{{Semaphore: semaphoreName, Permits: 1}})
 	acquire := engine.Acquire{Wants: pending.wants, Limit: 1, TTL: engine.Never, Holder: holder}
 	const noPlace, autoRenew = "", false
 	request := s.requestPermits(r.Context(), acquire, noPlace, autoRenew, pending.handleEvent)
@@ -163,11 +163,11 @@ func unlessClientLeft(next httpio.Handler) httpio.Handler {
 //	@Security		Bearer
 //	@Router			/fleetlock/v1/steady-state [post]
 func (s *Server) steadyState(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	id, semaphore, err := machineOf(w, r, who)
+	id, semaphoreName, err := machineOf(w, r, who)
 	if err != nil {
 		return err
 	}
-	held, err := s.rebootLeases(id, semaphore)
+	held, err := s.rebootLeases(id, semaphoreName)
 	if err != nil {
 		return err
 	}

@@ -91,7 +91,10 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a freeze fails for a deleted inner template", "freeze.go", twin + "^a_freeze$",
-		edit{"errors.Is(err, semaphore.ErrUnknownTemplate) &&", "!MUTANT && errors.Is(err, semaphore.ErrUnknownTemplate) &&"},
+		edit{
+			"errors.Is(err, semaphore.ErrUnknownTemplate) &&",
+			"!MUTANT && errors.Is(err, semaphore.ErrUnknownTemplate) &&",
+		},
 	},
 	{
 		"a freeze goes on without its template", "freeze.go", twin + "^a_freeze$",
