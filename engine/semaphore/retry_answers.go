@@ -11,7 +11,7 @@ import (
 // A caller that gets no answer cannot know whether its request was granted, so it asks again. That must neither take a
 // second permit nor cost the place in the queue. A call is a repetition in two cases:
 //
-//   - It has the ID of an earlier call. A replica sends that when it has lost its link to the leader.
+//   - It has the ID of an earlier call. A server sends that when it has lost its link to the leader.
 //   - It has a new ID, and the Key and the user of an earlier call. A client sends that when it retries or polls. The
 //     new call takes over: from now on it is the request's caller, and gets the events.
 //
@@ -186,7 +186,7 @@ func (s *State) withhold(r *request, a *Acquire) {
 	}
 	e.Refused.setStay(min(a.Stay, r.lease.TTL))
 	s.emit(e)
-	// If the lease was granted to this very call, its replica never heard of it, and nobody would release it.
+	// If the lease was granted to this very call, its server never heard of it, and nobody would release it.
 	s.Cancel(s.now, a.ID, true /* keepPlace */)
 }
 

@@ -262,7 +262,7 @@ func (g *generator) sendCancel(r *modelRequest) {
 	g.arriveLate(*r)
 }
 
-// goAway has the client of a random waiter lose its replica, or hang up.
+// goAway has the client of a random waiter lose its server, or hang up.
 func (g *generator) goAway() {
 	if len(g.waiting) == 0 {
 		return
