@@ -214,7 +214,8 @@ func skipLateCalls(t *testing.T, a *actor) {
 	for range 4 {
 		waits = append(waits, waitOf(server.expect("acquire")))
 	}
-	if slices.Sort(waits); waits[1] <= time.Millisecond {
+	slices.Sort(waits)
+	if waits[1] <= time.Millisecond {
 		t.Errorf("got the waits %v, want at most one that is used up", waits)
 	}
 	a.order(order{Do: "release", As: holder.as})
