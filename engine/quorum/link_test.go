@@ -14,8 +14,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A node fails for 150 s with an error whose text changes each time. The log takes three reasons a minute, which makes
-// nine warnings. Then the node fails for five minutes with a constant error, which is logged once.
+// A node fails for 150 s with an error whose text changes each time. After "node is down", the log takes three reasons a
+// minute, which makes ten warnings. Then the node fails for five minutes with one error, which is logged once.
 func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		var log strings.Builder
@@ -29,7 +29,7 @@ func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
 		r.wires[0].Set(func(context.Context, string, func() error) error { return errors.New("wrong password") })
 		time.Sleep(5 * time.Minute)
 		r.Close()
-		for reason, want := range map[string]int{"odd at": 9, "wrong password": 1} {
+		for reason, want := range map[string]int{"odd at": 10, "wrong password": 1} {
 			if got := strings.Count(log.String(), reason); got != want {
 				t.Errorf("%d warnings say %q, want %d:\n%s", got, reason, want, &log)
 			}

@@ -16,7 +16,7 @@ func TestAllClientsUndoAnUnusedGrant(t *testing.T) {
 		{"get a refund", library | cancels, refundUnusedGrant},
 		{"get a refund after a reconnect", library | cancels, refundUnusedGrantAfterReconnect},
 		{"free the permit after an attach", library | cancels, freeUnusedGrantAfterAttach},
-		{"free the permit after a takeover", library | cancels, freeUnusedGrantAfterTakeover},
+		{"leave a lease whose takeover they missed", library | cancels, leaveUnusedGrantAfterUnheardTakeover},
 		{"leave it to a call that took it over", library | cancels, leaveUnusedGrantToItsNewHolder},
 	})
 }
@@ -106,8 +106,8 @@ func takeOverCostlyJob(s *permitd, a *actor) *ask {
 	return call
 }
 
-// The library has not heard of the takeover. The leader ignores its cancel, because the other call may have worked.
-func freeUnusedGrantAfterTakeover(t *testing.T, a *actor) {
+// The library has not heard of the takeover. The leader ignores its late cancel, and refuses its late release.
+func leaveUnusedGrantAfterUnheardTakeover(t *testing.T, a *actor) {
 	s, l, call := withholdGrant(t, a)
 	l.stalls.Store(true)
 	a.order(order{Do: "cancel", As: call.as})
@@ -119,7 +119,9 @@ func freeUnusedGrantAfterTakeover(t *testing.T, a *actor) {
 	l.restore()
 
 	call.expect("failed")
-	other.isLostAs("released")
+	roundTrip(a)
+	s.await("llm", 1, 0)
+	other.release()
 	s.expectFreeWith(40)
 }
 
