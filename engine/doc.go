@@ -17,8 +17,7 @@
 //	                            (those that need no write go out at once)
 //	clients.handleAnswers       finds the Request, which reports an Event to the caller of Ask
 //
-// Without a policy, the first call of State.Acquire grants, refuses or queues the request. The server sets Config.Weigh
-// to the Host.Weigh of package policies.
+// Without a policy, the first call of State.Acquire decides. The server sets Config.Weigh to policies.Host.Weigh.
 //
 // When a leader fails, each server resends its unanswered commands to the next one. The invariants are stated at the
 // type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, LIVENESS.md why it makes progress,
@@ -34,6 +33,4 @@
 //	operator   what operators read and change
 //	history    the lease history
 //	secret     the signatures of lease strings and places
-//	failover   tests of a change of leader
-//	ownership  the model of callers that compete for one lease
 package engine

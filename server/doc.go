@@ -49,18 +49,15 @@
 // # A REST acquire
 //
 //  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
-//  2. Its origin, its token and its user's load are checked (access_origin.go, access_token_check.go,
-//     access_overload.go).
-//  3. The handler (rest_acquire.go) decodes the parameters (httpio/request.go), and makes an engine.Acquire of them
-//     (api/acquire.go).
+//  2. Its origin, its token and its user's load are checked (the files access_*.go).
+//  3. The handler (rest_acquire.go) decodes the parameters (httpio/request.go) into an engine.Acquire (api/acquire.go).
 //  4. The engine asks the leader. If another server leads, it uses the connection of cluster/link.go.
 //  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
 //     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.
 //  6. The handler waits for the engine's answer. If the client leaves meanwhile, the handler cancels the request.
 //  7. A grant is answered with the lease (api/leases.go). Anything else, such as the policy's denial, is answered with
 //     a problem (api/problems.go).
-//  8. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go), or it
-//     expires.
+//  8. The lease does not depend on the connection. The client renews and releases it (rest_release_renew.go).
 //
 // # A WebSocket lease
 //

@@ -13,8 +13,7 @@ import (
 // others.
 //
 // A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of a
-// template's idle semaphores (its idle names, see memory_idle.go), outlive all requests. So they have a Quota of their
-// own within the memory limit.
+// template's idle semaphores (memory_idle.go), outlive all requests. So they have their own Quota within the limit.
 
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
 const (
@@ -151,8 +150,7 @@ func (s *State) Quotas() (memory, semaphores QuotaStatus) {
 
 // RefuseNew makes new requests fail with err, as when the nodes are full, until it is called with nil. Waiters that
 // come back with their Arrival are exempt. Users who have little still get a reserve, as in a Quota whose limit is the
-// size of the state when the refusals began. Tombstones (retry_ended_leases.go) do not count, since they are small on
-// the nodes.
+// size of the state when the refusals began. Tombstones do not count, since they are small on the nodes.
 func (s *State) RefuseNew(err *Error) {
 	if s.refusal == nil {
 		s.refusalSize = s.memory.Used() - s.tombstoneMemory.Used()

@@ -1,8 +1,7 @@
 package semaphore
 
 // Waiters for the same set of semaphores form a subqueue. Only its first waiter, the head, competes for a grant: it is
-// a candidate at the one semaphore that holds it back (queue_subqueue.go). Bundles make it cheap to move many
-// candidates.
+// a candidate at the one semaphore that holds it back. Bundles make it cheap to move many candidates.
 //
 // Say 10,000 tenants each ask for a semaphore of their own, and for db and api, which all of them use. That makes
 // 10,000 subqueues, whose heads are candidates at db while db is full. When db has room and api is full, State.serve

@@ -113,8 +113,7 @@ type State struct {
 	// takenOver has the leases that got a new fence when another job took them over, by fence. Only these can be older
 	// than a lease with a smaller fence. See raiseFence.
 	takenOver btree.Map[int64, *request]
-	// ended has the ended requests whose retries need more than a tombstone, in the order of their ends. See
-	// retry_ended_leases.go.
+	// ended has the ended requests whose retries need more than a tombstone, in the order of their ends.
 	ended []*request
 	// tombstones has the hashes and the outcome of the other requests that have ended.
 	tombstones *tombstone.Set

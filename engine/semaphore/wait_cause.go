@@ -7,8 +7,7 @@ import (
 )
 
 // This file tells waiters when the cause of their wait has changed, and decides no grant. Say the first waiter of a
-// full semaphore has heard "paused", and an operator resumes the semaphore. The waiter's position stays the same, so
-// wait_position.go sends nothing.
+// full semaphore has heard "paused", and an operator resumes the semaphore. The same position is not sent again.
 //
 // Nearly any change can alter a cause, and so can time alone. So all queues are polled every two seconds, and a waiter
 // gets a message only if its cause differs from the one that it heard last. A check goes in slices of itemsPerSlice

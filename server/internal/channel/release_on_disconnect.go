@@ -46,8 +46,7 @@ import (
 //   - The server restarts. The lease is stored, so the tab reconnects, attaches it and works on. Otherwise it expires
 //     as above. That also holds after a crash, when none of this code runs.
 //
-// A lease from a REST acquire does not depend on any connection. rest_hold_stream.go in package server finds the cause
-// for a hold stream.
+// A lease from a REST acquire does not depend on any connection. For a hold stream, see server/rest_hold_stream.go.
 
 // DisconnectCause is how a connection ended.
 type DisconnectCause int
