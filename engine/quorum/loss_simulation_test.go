@@ -58,7 +58,8 @@ type lossChecker struct {
 	t *testing.T
 
 	mu          sync.Mutex
-	order       map[quorum.Last]int // order numbers the batches as they first reach a node.
+	order       map[quorum.Last]int    // order numbers the batches as they first reach a node.
+	authors     map[quorum.Last]string // authors has the server that made each batch.
 	replicas    []*watchedReplica
 	pausedUntil time.Time // pausedUntil is when grants may begin, unless data is lost again.
 	pausesOwed  int       // pausesOwed counts the cold starts that had to pause.
@@ -106,6 +107,7 @@ type seenState struct {
 	at      time.Time
 	last    quorum.Last
 	longest time.Duration
+	madeBy  quorum.Promise // madeBy names the term and the server that made the last batch.
 }
 
 func (lc *lossChecker) note(format string, args ...any) {
@@ -186,7 +188,9 @@ func (t watchedNode) noteRecord(record quorum.Record, err error) (quorum.Record,
 	seen := t.replica.seen
 	isNewer := len(seen) == 0 || t.checker.order[record.Last] > t.checker.order[seen[len(seen)-1].last]
 	if err == nil && record.Remembers && isNewer {
-		t.replica.seen = append(seen, seenState{at: time.Now(), last: record.Last, longest: record.Longest})
+		madeBy := quorum.Promise{Term: record.Last.Term, Replica: t.checker.authors[record.Last]}
+		state := seenState{at: time.Now(), last: record.Last, longest: record.Longest, madeBy: madeBy}
+		t.replica.seen = append(seen, state)
 	}
 	return markShared(record, err)
 }
@@ -196,37 +200,62 @@ func (c watchedConn) Report(ctx context.Context, report quorum.Report, durable b
 }
 
 func (c watchedConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	c.checker.noteBatch(last)
+	c.checker.noteBatch(last, p.Replica)
 	return c.Conn.Write(ctx, p, prev, last, batch)
 }
 
 func (c watchedConn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
-	c.checker.noteBatch(last)
+	c.checker.noteBatch(last, p.Replica)
 	return c.Conn.End(ctx, p, parts, last)
 }
 
-// noteBatch gives a batch its place in the true order, unless it has one.
-func (lc *lossChecker) noteBatch(last quorum.Last) {
+// noteBatch gives a batch its place in the true order, unless it has one. The first server to send it is its author.
+func (lc *lossChecker) noteBatch(last quorum.Last, sender string) {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	if lc.order[last] == 0 {
 		lc.order[last] = len(lc.order) + 1
+		lc.authors[last] = sender
 	}
 }
 
-// owedPause returns the longest TTL in the newest state that the replica saw before the cold start in term began. If it
-// saw further states of other terms since, it may have reported any of them, so the shortest of those TTLs counts.
-func (w *watchedReplica) owedPause(term int64, began time.Time) time.Duration {
+// owedPause returns the longest TTL in the newest state that the replica saw before the cold start began. If it saw
+// further states since, it may have reported any of them, so the shortest of those TTLs counts.
+//
+// The states that the cold start itself has made do not count. The term alone does not identify them, because a new
+// server can repeat a term that began in the same second, if the nodes have forgotten it (A5 in SAFETY.md).
+func (w *watchedReplica) owedPause(coldStart quorum.Promise, began time.Time) time.Duration {
 	var owed time.Duration
 	for _, s := range w.seen {
 		switch {
 		case s.at.Before(began):
 			owed = s.longest
-		case s.last.Term != term:
+		case s.madeBy != coldStart:
 			owed = min(owed, s.longest)
 		}
 	}
 	return owed
+}
+
+func TestTheLossCheckerTellsTwoLeadersOfOneTermApart(t *testing.T) {
+	checker := &lossChecker{order: map[quorum.Last]int{}, authors: map[quorum.Last]string{}}
+	follower := watchedNode{checker: checker, replica: &watchedReplica{}}
+	see := func(author string, number int64, longest time.Duration) {
+		last := quorum.Last{Term: 7, Number: number}
+		checker.noteBatch(last, author)
+		if _, err := follower.noteRecord(quorum.Record{Remembers: true, Last: last, Longest: longest}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	began := time.Now()
+	see("old", 31, 10*time.Minute)
+	follower.replica.seen[0].at = began.Add(-time.Second)
+	see("old", 34, 5*time.Minute)
+	see("new", 2, time.Minute) // A pause that is too short must not excuse itself.
+
+	if got := follower.replica.owedPause(quorum.Promise{Term: 7, Replica: "new"}, began); got != 5*time.Minute {
+		t.Errorf("the cold start owes %v, want the 5m of the last state before the loss", got)
+	}
 }
 
 // checkPause checks that a reign which begins pauses for as long as is owed.
@@ -240,7 +269,8 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 	if leader.retired {
 		lc.t.Errorf("%s leads after its goodbye, want it to hold no election", name)
 	}
-	voters := lc.voters[quorum.Promise{Term: term, Replica: name}]
+	vote := quorum.Promise{Term: term, Replica: name}
+	voters := lc.voters[vote]
 	if reign.Why() == "cold_start" && voters < len(leader.disconnected) && time.Now().After(lc.givenUpUntil) {
 		lc.t.Errorf("the cold start of %s has %d voters, want all nodes, because none is given up", name, voters)
 	}
@@ -253,7 +283,7 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 		var owed time.Duration
 		for _, w := range lc.replicas {
 			if !w.reachesQuorumSince.IsZero() && w.reachesQuorumSince.Before(began) {
-				owed = max(owed, w.owedPause(term, began))
+				owed = max(owed, w.owedPause(vote, began))
 			}
 		}
 		if owed > 0 {
@@ -469,6 +499,7 @@ func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 	checker := &lossChecker{
 		t:                t,
 		order:            map[quorum.Last]int{},
+		authors:          map[quorum.Last]string{},
 		voters:           map[quorum.Promise]int{},
 		grants:           map[string]*watchedReplica{},
 		lostWithoutPause: map[string]*watchedReplica{},
