@@ -53,7 +53,7 @@ func (e *Engine) UpdateTemplate(
 }
 
 // Pause pauses a semaphore, or resumes it if paused is false, and returns it as it was before and is afterwards. A
-// semaphore of a template keeps following that template, as with SetPausedWith. Any other is declared, as with Put.
+// semaphore of a template keeps following that template, as with SetPausedWith. Any other semaphore becomes declared.
 func (e *Engine) Pause(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (before, after Semaphore, err error) {

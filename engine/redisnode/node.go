@@ -2,7 +2,7 @@
 //
 // The hash PREFIX:state has the state, and the node's record, which is what the node stores about itself. A reload, in
 // which the leader copies its whole state to the node, is assembled in PREFIX:reload. The Lua scripts beside this file
-// make all changes but that of distrustIfOutdated. Fields of the record begin with a dot, and keys of the state must
+// make every write, except one in distrustIfOutdated. Fields of the record begin with a dot, and keys of the state must
 // not. The record has these fields, and three more that report.lua writes after a loss of data:
 //
 //	.promised  the node's vote in an election: the term, Redis's incarnation, and the permitd server that may write
@@ -211,7 +211,7 @@ func (n *Node) connect(ctx context.Context, addr string, credentials login) (quo
 	case sentinel:
 		c.watching.Go(func() { c.watchSentinels(watchCtx) })
 	case cluster: // The members have not confirmed that this Redis is the master until watchHosts has asked them.
-		c.unansweredHosts.Store("its listed members")
+		c.unansweredHosts.Store("its listed members") // A message names those who have not answered with this text.
 	}
 	if n.FailsOver() {
 		c.watching.Go(func() { c.watchHosts(watchCtx) })

@@ -167,7 +167,7 @@ func (r *request) pausedOrDisabled() bool {
 func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	again := *a
 	again.Arrival = r.lease.arrival()
-	again.Told = Never // The leader then accepts Arrival, however old it is.
+	again.Told = Never // Never is the largest time, so the leader accepts Arrival, however old it is.
 	again.Stay = min(a.Stay, r.lease.TTL)
 	if r.formerWaiter != nil && r.fingerprint&weighedBit != 0 { // A policy has decided, and the decision is not lost.
 		r.copyPolicyDecision(&again)
@@ -176,7 +176,7 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 		return true
 	}
 	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
-	// The new request has the key of r, and may have its ID, so retire must keep nothing of r.
+	// The new request has the key of r, and may have its ID, so nothing of r may be kept for retries.
 	s.freeKey(r)
 	s.expireEarly(r, "a semaphore was paused or a slot was disabled before its caller came back")
 	return s.acquireNew(&again)

@@ -43,7 +43,7 @@ func (o *streamOptions) visit(v value) {
 	case bytes.HasPrefix(v.path, []byte(".stream_options.")):
 		o.hasOtherMembers = true
 	case string(v.path) == ".stream_options":
-		*o = streamOptions{found: true, usageEdit: o.editFor(v)}
+		*o = streamOptions{found: true, usageEdit: o.editFor(v)} // This forgets the members, in case of a repeat.
 	}
 }
 
