@@ -336,7 +336,7 @@ const units = {ms: 1, s: 1000, m: 60_000, h: 3600_000}
  */
 function milliseconds(option, duration) {
   if (typeof duration === "number" && duration >= 0 && duration < Infinity) return duration
-  if (typeof duration !== "string" || !/^((\d+\.?\d*|\.\d+)(ms|s|m|h))+$/.test(duration)) {
+  if (typeof duration !== "string" || !/^((\d+(\.\d*)?|\.\d+)(ms|s|m|h))+$/.test(duration)) {
     throw new TypeError(`${option} must be a duration such as "5s", or a number of milliseconds`)
   }
   return [...duration.matchAll(/([\d.]+)([a-z]+)/g)].reduce((sum, [, n, unit]) => sum + Number(n) * units[unit], 0)
