@@ -258,7 +258,7 @@ const saveEdit = (target, fields, before) =>
  * @param {{of: {name: string, declared: boolean, status: {template?: string}}}} props
  */
 const TakesFromCallers = ({of: {name, declared, status}}) => !declared && !status.template && html`
-  <p>Saving a change takes <b><${Name} of=${name} /></b> from its callers. The limit and the rate that they name are then ignored, until you undeclare it.</p>`
+  <p>Saving a change takes <b><${Name} of=${name} /></b> from its callers. permitd then ignores the limit and the rate in their requests.</p>`
 
 export const edit = s => ask({
   title: `Edit ${s.name}`,

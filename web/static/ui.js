@@ -133,10 +133,10 @@ export const ask = options => dialog.value = options
 export function Dialog() {
   const asked = dialog.value
   const ref = useRef()
-  const [error, setError] = useState("")
+  const [error, setError] = useState(null)
   const [busy, setBusy] = useState(false)
   useEffect(() => {
-    setError("")
+    setError(null)
     if (!asked) return
     ref.current.showModal()
     // Typing goes to the first field. If there is none, or the act is dangerous, Enter cancels.
@@ -159,7 +159,7 @@ export function Dialog() {
       }
       if (dialog.peek() === asked) ref.current.close()
     } catch (error) {
-      setError(error.message)
+      setError(error)
     }
     setBusy(false)
   }
@@ -168,7 +168,7 @@ export function Dialog() {
     <form onSubmit=${run}>
       <h2 id="dialog-title">${asked.title}</h2>
       ${typeof asked.body === "function" ? html`<${asked.body} />` : asked.body}
-      ${error && html`<p class="refused" role="alert"><${Icon} of="bad" />${error}</p>`}
+      ${error && html`<p class="refused" role="alert"><${Icon} of="bad" />${error.message}</p>`}
       <footer>
         <button type="button" onClick=${() => ref.current.close()}>${asked.verb ? "Cancel" : "Close"}</button>
         ${asked.verb && html`<button class=${asked.danger ? "danger" : "main"} disabled=${busy}>${asked.verb}</button>`}

@@ -163,6 +163,12 @@ func TestEditShowsSaveAndItsConsequenceWithoutScrolling(t *testing.T) {
 		v.click("Save the settings")
 		v.waitUntil(inSight(".refused"))
 		v.screenshot(fmt.Sprintf("edit-refused-%dx%d.png", screen[0], screen[1]))
+
+		// An error with the same text must come into sight again.
+		v.evalText(`document.querySelector("dialog h2").scrollIntoView(), ""`)
+		v.waitUntil("!" + inSight(".refused"))
+		v.click("Save the settings")
+		v.waitUntil(inSight(".refused"))
 		v.click("Cancel")
 	}
 
