@@ -1,6 +1,10 @@
 package semaphore
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/permitd/permitd/engine/internal/storage"
+)
 
 // Calls that share a key also share the lease and its lease string, so the string does not show which call holds the
 // lease. A call is displaced when another call takes its request over, by an acquire or by an attach.
@@ -35,9 +39,11 @@ func remember(ids []string, id string) []string {
 
 // displace records that the call c takes r over. The latest acquire is void from now on, even if c is a further attempt
 // of the same call. Call displace before r changes.
-func (r *request) displace(c Call) {
+func (s *State) displace(r *request, c Call) {
 	r.formerAcquireIDs = remember(r.formerAcquireIDs, r.latestAcquireID)
-	if c.ID != r.call.ID && !r.isBetweenCalls() {
+	// A follower before release 0.5 passes on no Call, so a message without one may come from the call that has r.
+	mayBeSameCall := c.ID == r.call.ID || (c.ID == "" && s.format < storage.FormatCalls)
+	if !mayBeSameCall && !r.isBetweenCalls() {
 		r.displacedCalls = remember(r.displacedCalls, r.call.ID)
 	}
 }

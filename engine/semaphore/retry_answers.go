@@ -266,7 +266,7 @@ func (s *State) takeOverWaiter(r *request, a *Acquire) {
 
 // setLatestAcquire directs the events of r to the call a. Call setCall and registerIDs afterwards.
 func (s *State) setLatestAcquire(r *request, a *Acquire) {
-	r.displace(a.Call)
+	s.displace(r, a.Call)
 	delete(s.requests, r.latestAcquireID)
 	r.latestAcquireID = a.ID
 	r.revocable = a.Revocable

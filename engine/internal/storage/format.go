@@ -91,6 +91,8 @@ const (
 	FormatDeletedRevisions = 5
 	// FormatSelfBlockedShares means that the counts of waiters leave out the tenants that their own limits hold back.
 	FormatSelfBlockedShares = 5
+	// FormatCalls means that every server passes on the call that a client names.
+	FormatCalls = 5
 )
 
 // Format 6 came with release 0.6.
