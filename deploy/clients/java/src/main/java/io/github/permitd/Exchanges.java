@@ -1,6 +1,7 @@
 package io.github.permitd;
 
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
@@ -85,9 +86,11 @@ final class Exchanges {
     }
 
     private void write(String ref, Map<String, Object> fields, Pending request) {
-        Map<String, Object> message = new HashMap<>(fields);
+        // The server decodes a message twice unless it begins with its type.
+        Map<String, Object> message = new LinkedHashMap<>();
         message.put("type", request.type());
         message.put("ref", ref);
+        message.putAll(fields);
         pendingByRef.put(ref, request);
         writer.accept(Message.encode(message));
     }
