@@ -43,7 +43,7 @@ func (o *streamOptions) visit(v value) {
 	case bytes.HasPrefix(v.path, []byte(".stream_options.")):
 		o.hasOtherMembers = true
 	case string(v.path) == ".stream_options":
-		// The fields that describe the members start anew, because the call may repeat the key stream_options.
+		// This resets the fields that describe the members, because the body may repeat the key stream_options.
 		*o = streamOptions{found: true, usageEdit: o.editFor(v)}
 	}
 }

@@ -86,7 +86,7 @@ final class Exchanges {
     }
 
     private void write(String ref, Map<String, Object> fields, Pending request) {
-        // The server decodes a message twice unless it begins with its type.
+        // The server decodes an acquire, a release or a consume twice unless the message begins with its type.
         Map<String, Object> message = new LinkedHashMap<>();
         message.put("type", request.type());
         message.put("ref", ref);
