@@ -21,7 +21,7 @@ import (
 // A Release is the full hash of a released commit.
 type Release string
 
-// These are the releases 0.1 to 0.21. Up to 0.6, release 0.N has storage format N. Later releases have format 6.
+// These are the releases 0.1 to 0.22. Up to 0.6, release 0.N has storage format N. Later releases have format 6.
 const (
 	V01 Release = "5a33b60d21198c707ce60c6dc006f9c8dc01a60f"
 	V02 Release = "4e410f4223076823166ae50eefed56030075486b"
@@ -44,14 +44,15 @@ const (
 	V19 Release = "35e561c2086491217e2fdc64ae0ebe68399ece19"
 	V20 Release = "472c08eab533e6a3b310147f1e015b28a054303f"
 	V21 Release = "bfd1a4845440817104d76eb9747e4d1aa3eb49af"
+	V22 Release = "16689310f2b1a2cbaab82a234fb4fe65c91c035c"
 )
 
 // Last is the newest release.
-const Last = V21
+const Last = V22
 
 // All lists the releases, oldest first.
 var All = []Release{
-	V01, V02, V03, V04, V05, V06, V07, V08, V09, V10, V11, V12, V13, V14, V15, V16, V17, V18, V19, V20, V21,
+	V01, V02, V03, V04, V05, V06, V07, V08, V09, V10, V11, V12, V13, V14, V15, V16, V17, V18, V19, V20, V21, V22,
 }
 
 // Since reports whether r is at least as new as first.

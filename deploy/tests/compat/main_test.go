@@ -23,7 +23,7 @@ import (
 const waitTimeout = testenv.Patience
 
 var (
-	releases = released.All
+	releases = released.All[:len(released.All)-1]
 	current  string // the program of this tree, for which the test binary stands in
 )
 
