@@ -72,6 +72,10 @@ var (
 	Nobody = &Principal{Name: "anonymous"}
 )
 
+// IsGuest reports whether the principal has a signed token without the scope operate, as a web page gets. Every signed
+// token has Expires, and no entry of the tokens file has.
+func (p *Principal) IsGuest() bool { return p.Expires != 0 && !slices.Contains(p.Scopes, ScopeOperate) }
+
 // May refuses a request for which the principal does not have the scope.
 func (p *Principal) May(scope string) error {
 	if scope == ScopeHolder || slices.Contains(p.Scopes, scope) {

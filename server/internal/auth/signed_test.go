@@ -178,3 +178,25 @@ func TestAServerWithoutTheSecretNeitherSignsNorRefusesATokenForGood(t *testing.T
 		}
 	})
 }
+
+func TestAGuestIsASignedTokenThatMayNotOperate(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	operator := auth.Principal{Name: "deputy", Scopes: []string{auth.ScopeLease, auth.ScopeOperate}}
+	signedOperator, _, err := a.Issue(login(t, a, "admin", allowed), operator, time.Minute)
+	expect(t, allowed, err)
+
+	for name, c := range map[string]struct {
+		who  *auth.Principal
+		want bool
+	}{
+		"a signed token without operate":      {login(t, a, issue(t, a, "admin", time.Minute), allowed), true},
+		"a signed token with operate":         {login(t, a, signedOperator, allowed), false},
+		"a token of the file without operate": {login(t, a, "team", allowed), false},
+		"a caller of a server without tokens": {auth.Everyone, false},
+	} {
+		if got := c.who.IsGuest(); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
