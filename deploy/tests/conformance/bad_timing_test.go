@@ -41,9 +41,6 @@ func ignoreDisplacedRelease(t *testing.T, a *actor) {
 	a.order(order{Do: "release", As: first.as})
 
 	first.isLostAs("moved")
-	if *useRelease { // Up to release 0.21, the late release ends the lease.
-		return
-	}
 	second.expect("granted")
 	a.order(order{Do: "release", As: second.as})
 	second.expect("released")

@@ -100,11 +100,6 @@ func consume(t *testing.T, a *actor) {
 	a.order(order{Do: "release", As: k.as})
 	k.isLostAs("broken")
 	testenv.AwaitEqual(t, "the use is charged", 3, s.tokensLeft)
-
-	// An old server does not know the message consume.
-	old := fakeServer(t, func(message) message { return message{"type": "error", "kind": "bad_request"} })
-	a.connect("old", old, "")
-	a.ask(order{Do: "consume", Client: "old", Semaphore: "llm"}).failsAs("upgrade_required")
 	if strings.Count(a.logged(), "tokns") > 1 {
 		t.Error("a warning was repeated")
 	}
@@ -125,57 +120,17 @@ func backOff(t *testing.T, a *actor) {
 	}
 }
 
-// A server that announces no budgets refuses their fields, so the client must leave them out.
-func omitCosts(t *testing.T, a *actor) {
-	a.connect("anna", fakeServer(t, func(m message) message {
-		if m["cost"] != nil || m["used"] != nil || m["backoff"] != nil {
-			t.Errorf("the client sent %v, want none of the fields cost, used and backoff", m)
-		}
-		if m["type"] == "release" {
-			return message{"type": "released", "id": "a", "state": "released"}
-		}
-		return message{
-			"type": "granted", "lease": "a.b", "id": "a", "fence": 1, "holder": "anna", "clock_ms": 1000,
-			"ttl_ms": 600_000, "validity_ms": 500_000,
-			"permits": []message{{"semaphore": "llm", "requested": 1, "weight": 1, "slots": []int{0}}},
-		}
-	}), "")
-	k := a.acquire("anna", "llm", client.Request{Cost: tokens(5)})
-	k.expect("granted")
-	a.order(order{Do: "settle", As: k.as, Used: tokens(1), Backoff: "1000ms"})
-	k.release()
-}
-
-// Without its rate a request would pass unlimited, so the client must let an old server refuse it.
 func nameRate(t *testing.T, a *actor) {
 	hourly := request{Limit: 5, Rate: "1/h", Wait: "0ms"}
 	a.connect("anna", start(t, "--data", ":memory:").url, "")
-	if *useRelease {
-		a.request("anna", "sms", hourly).failsAs("bad_request")
-		return
-	}
 	a.request("anna", "sms", hourly).expect("granted")
 	a.request("anna", "sms", hourly).failsAs("no_permit")
-
-	a.connect("old", fakeServer(t, func(m message) message {
-		if m["type"] == "acquire" && m["rate"] != hourly.Rate {
-			t.Errorf("the client sent %v, want the rate %s", m, hourly.Rate)
-		}
-		return message{
-			"type": "error", "status": 400, "kind": "bad_request", "field": "rate", "detail": `unknown field "rate"`,
-		}
-	}), "")
-	a.request("old", "sms", hourly).failsAs("bad_request")
 }
 
 func consumeAtRate(t *testing.T, a *actor) {
 	a.connect("anna", start(t, "--data", ":memory:").url, "")
 	consumeAt := func(rate string) *ask {
 		return a.ask(order{Do: "consume", Client: "anna", Semaphore: "sms", Request: request{Rate: rate}})
-	}
-	if *useRelease {
-		consumeAt("3/day").failsAs("bad_request")
-		return
 	}
 	for i, rate := range []string{"3/day", "1/h,burst=50", ""} {
 		if e := consumeAt(rate).expect("consumed"); e.Budgets["requests"].Remaining != int64(2-i) {

@@ -81,7 +81,6 @@ var commonScenarios = []scenario{
 	{"retry, fail over and report an outage for the same kinds of errors", library | timed, treatKindsAlike},
 	{"poll for their turn", library, pollForTheirTurn},
 	{"end the wait of a poll before its timeout", library, endAPollBeforeItsTimeout},
-	{"warn once if a server or its leader ignores stay", library, warnOfAnIgnoredStay},
 	{"name the holder in a refusal, but not in its text", library, nameTheHolder},
 	{"tell an outage from a full semaphore at their timeout", timed, timeOut},
 	{"keep what the server had said at their timeout", library | timed, keepWaitingAtTimeout},
@@ -94,7 +93,6 @@ var commonScenarios = []scenario{
 
 	{"do not trust a lease because a server without it answers pings", library | timed, distrustUnattachedLease},
 	{"release a long lease that they lost in an outage", library | timed, releaseLongLeaseLate},
-	{"stop working when a stalled attempt reaches an older server", 0, stallAtOlderServer},
 	{"get their permit when one direction is cut", timed, surviveOneWayCut},
 
 	{"accept the same spellings of a URL", 0, acceptSpellings},
@@ -115,9 +113,8 @@ var commonScenarios = []scenario{
 	{"settle across a cut, and when closed", library, settle},
 	{"ask for a backoff", library, backOff},
 	{"consume, warn once, and settle a lease that was lost", library, consume},
-	{"name a rate, even to a server that does not announce it", 0, nameRate},
+	{"name a rate", 0, nameRate},
 	{"consume at a rate that they name", library, consumeAtRate},
-	{"send no cost to a server without budgets", 0, omitCosts},
 
 	{"leave nothing taken when calls time out at a frozen server", library | timed, timeOutAtFrozenServer},
 	{"cancel through another server what they were granted unheard", library | timed, cancelElsewhere},
@@ -220,9 +217,6 @@ func hearPlaceAmongTenants(t *testing.T, a *actor) {
 	a.connect("anna", s.url, "")
 	a.acquire("anna", "game", client.Request{}).expect("granted")
 	for total, tenant := range []string{"acme", "beta", "gamma"} {
-		if *useRelease {
-			total = -1
-		}
 		attributes := map[string]string{"tenant": tenant}
 		e := a.acquire("anna", "game", client.Request{Attributes: attributes}).expect("waiting")
 		if e.Ahead != 0 || e.AheadTotal != total {
@@ -301,7 +295,7 @@ func ignoreLateRenewals(t *testing.T, a *actor) {
 func (p *peer) serveLateRenewals(clockMS func() int64) {
 	requests := p.requests()
 	var grantedAt int64
-	p.send(message{"type": "welcome"})
+	p.welcome()
 	for {
 		select {
 		case m := <-requests:

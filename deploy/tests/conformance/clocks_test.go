@@ -30,7 +30,7 @@ func (s *jumpingServer) start(t *testing.T) (url string) {
 }
 
 func (s *jumpingServer) serve(requests <-chan message, send func(message)) {
-	send(message{"type": "welcome"})
+	send(welcome())
 	var waiter message
 	var waitOver <-chan time.Time
 	for {

@@ -44,7 +44,7 @@ type peerMessage struct {
 func startDialogue(t *testing.T, a *actor) *dialogue {
 	d := &dialogue{t: t, received: make(chan peerMessage, 100)}
 	a.connect("anna", scriptedServer(t, func(p *peer) {
-		p.send(message{"type": "welcome", "features": []string{"calls", "budgets"}})
+		p.welcome()
 		for m := range p.requests() {
 			if m["type"] == "ping" && m["ref"] != "marker" {
 				p.send(message{"type": "pong", "ref": m["ref"], "clock_ms": d.clockMS()})

@@ -7,7 +7,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// nameTheHolder has a server refuse with held_by, and another without it, as release 0.12 does.
+// nameTheHolder has a server refuse with held_by, and another without it, as for a token that may not read.
 func nameTheHolder(t *testing.T, a *actor) {
 	for want, field := range map[client.HeldBy]message{
 		{}: nil,

@@ -275,11 +275,10 @@ func (l *link) restore() {
 
 type message = map[string]any
 
-// fakeServer announces no features, and answers each message but pings by the function. It hangs up after an answer
-// with "last".
+// fakeServer answers each message but pings by the function. It hangs up after an answer with "last".
 func fakeServer(t *testing.T, answer func(message) message) (url string) {
 	return scriptedServer(t, func(p *peer) {
-		for reply := (message{"type": "welcome"}); p.ws.WriteJSON(reply) == nil; {
+		for reply := welcome(); p.ws.WriteJSON(reply) == nil; {
 			var m message
 			if p.ws.ReadJSON(&m) != nil || reply["last"] == true {
 				return

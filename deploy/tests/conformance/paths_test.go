@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -129,13 +128,13 @@ type stalledCall struct {
 	first, second *link
 }
 
-// stall makes a stalledCall for gpu. If work is not empty, the holder writes to that file of the judge.
-func (p *permitd) stall(a *actor, r request, work string) stalledCall {
+// stall makes a stalledCall for gpu.
+func (p *permitd) stall(a *actor, r request) stalledCall {
 	first, second := p.link(0), p.link(0)
 	first.stalls.Store(true)
 	second.refuse()
 	a.connect(first.url, first.url+","+second.url, "")
-	k := a.ask(order{Do: "acquire", Client: first.url, Semaphore: "gpu", Request: r, Work: work})
+	k := a.request(first.url, "gpu", r)
 	first.awaitStalled(p.t, acquireSizeMin)
 	first.refuse()
 	second.restore()
@@ -151,7 +150,7 @@ func (c stalledCall) arrive() {
 func holdThroughStall(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	for _, key := range []string{"", "job-1"} {
-		c := s.stall(a, request{Limit: 2, Key: key, TTL: anHour}, "")
+		c := s.stall(a, request{Limit: 2, Key: key, TTL: anHour})
 		lease := c.expect("granted")
 		c.arrive()
 		s.breaks("gpu", lease, "") // only the connection that still has the lease hears of that
@@ -162,7 +161,7 @@ func holdThroughStall(t *testing.T, a *actor) {
 func waitThroughStall(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	blocker := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1}))
-	c := s.stall(a, request{Key: "job-1"}, "")
+	c := s.stall(a, request{Key: "job-1"})
 	// permitd run may tell its place only after 30 s, when the server has dropped the stalled connection.
 	s.await("gpu", 1, 1)
 	c.arrive()
@@ -177,7 +176,7 @@ func waitThroughStall(t *testing.T, a *actor) {
 func giveUpDuringStall(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	blocker := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1}))
-	older := s.stall(a, request{Wait: "5000ms", Supersede: "main", SupersedeHolders: true}, "")
+	older := s.stall(a, request{Wait: "5000ms", Supersede: "main", SupersedeHolders: true})
 	older.expect("failed")
 	if older.second.count("refused") == 0 { // a slow client has not reached the second server in its time
 		older.second.awaitSent(t, 1, "cancelled")
@@ -191,22 +190,6 @@ func giveUpDuringStall(t *testing.T, a *actor) {
 	older.arrive()
 	s.breaks("gpu", lease, "")
 	newer.isLostAs("broken") // not revoked
-}
-
-// A server before 0.5 lets the late attempt take the lease over.
-func stallAtOlderServer(t *testing.T, a *actor) {
-	s := startFor(t, released.V04.NeedProgram(t), client.Config{URL: "http://"}, "--data", ":memory:")
-	file := workFile(t)
-	c := s.stall(a, request{Limit: 1, ReleaseOnDisconnect: true}, file)
-	c.expect("granted")
-	next := s.successor(file)
-	c.arrive()
-	c.isLostAs("moved")
-	c.first.reset()
-	next.expect("granted")
-	awaitWork(t, file)
-	next.release()
-	judgeWork(t, file, 1, 2)
 }
 
 func surviveOneWayCut(t *testing.T, a *actor) {

@@ -48,7 +48,15 @@ func (p *peer) send(m message) {
 	_ = p.ws.WriteJSON(m) // the reader notices
 }
 
-func (p *peer) welcome() { p.send(message{"type": "welcome", "features": []string{"calls"}}) }
+// requiredFeatures are those of release 0.22, without which a library does not use a server.
+var requiredFeatures = []string{
+	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
+	"rate",
+}
+
+func welcome() message { return message{"type": "welcome", "features": requiredFeatures} }
+
+func (p *peer) welcome() { p.send(welcome()) }
 
 func (p *peer) refuse(m message, status int, kind string) {
 	p.send(message{"type": "refused", "ref": m["ref"], "status": status, "kind": kind})

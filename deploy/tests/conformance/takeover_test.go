@@ -28,9 +28,6 @@ func reportTakeoverDuringRelease(t *testing.T, a *actor) {
 	l.awaitSent(t, 1, "lost")
 	l.deliver()
 	first.isLostAs("moved")
-	if *useRelease { // Up to release 0.21, the late release ends the lease.
-		return
-	}
 	l.awaitSent(t, 1, "refused", "error")
 	if err := second.Release(); err != nil {
 		t.Errorf("the second caller got %v, want to hold the lease until its own release", err)
@@ -39,9 +36,6 @@ func reportTakeoverDuringRelease(t *testing.T, a *actor) {
 
 // The first caller is cut off while a second one takes its lease over. Nothing could tell that REST caller of a loss.
 func stayDisplacedAfterReconnect(t *testing.T, a *actor) {
-	if *useRelease {
-		t.Skip("up to release 0.21, the first caller gets its lease back")
-	}
 	s := start(t, "--data", ":memory:")
 	l := s.link(0)
 	a.connect("anna", l.url, "")
@@ -58,16 +52,14 @@ func stayDisplacedAfterReconnect(t *testing.T, a *actor) {
 // After a reconnect, the lease may also have moved to a stalled attempt of the client itself.
 func tellTakeoverFromOwnAttempt(t *testing.T, a *actor) {
 	for _, test := range []struct {
-		key      string
-		features []string
-		want     string
+		key  string
+		want string
 	}{
-		{"job-1", []string{"calls"}, "lost moved"},
-		{"job-1", []string{}, "released"},
-		{"", []string{"calls"}, "released"},
+		{"job-1", "lost moved"},
+		{"", "released"},
 	} {
-		name := fmt.Sprintf("with the key %q and the features %v", test.key, test.features)
-		url, hangUp, attached := movingServer(t, test.features)
+		name := fmt.Sprintf("with the key %q", test.key)
+		url, hangUp, attached := movingServer(t)
 		a.connect(name, url, "")
 		k := a.request(name, "gpu", request{Key: test.key})
 		k.expect("granted")
@@ -83,12 +75,12 @@ func tellTakeoverFromOwnAttempt(t *testing.T, a *actor) {
 
 // movingServer grants a lease, and ends that connection when hangUp is closed. Before it confirms a release, it says
 // that the lease has moved.
-func movingServer(t *testing.T, features []string) (url string, hangUp, attached chan struct{}) {
+func movingServer(t *testing.T) (url string, hangUp, attached chan struct{}) {
 	hangUp = make(chan struct{})
 	attached = make(chan struct{}, 100)
 	url = scriptedServer(t, func(p *peer) {
 		p.hasLeader = true
-		p.send(message{"type": "welcome", "features": features})
+		p.welcome()
 		p.serve(func(m message) {
 			if slices.Contains([]any{"acquire", "attach"}, m["type"]) {
 				p.send(message{
