@@ -25,7 +25,6 @@ import (
 // This file renders the manual from the Markdown in docs/, and serves it with the text for its search.
 
 // contents lists the files in docs/ as the navigation shows them. The first part is the README's reading path.
-// People link to pages, so whoever removes or renames a released page must add its old name to moved.
 var contents = []struct {
 	title string
 	names []string
@@ -52,33 +51,6 @@ var contents = []struct {
 	{"Reference", []string{"faq", "commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
 }
 
-// moved maps each removed page of an earlier release to the page or section that has its content now.
-var moved = map[string]string{
-	"install":           "./#installing",
-	"api-retries":       "retries",
-	"writing-a-client":  "channel#writing-a-client",
-	"hard-limits":       "definitions#hard-limits",
-	"recipes":           "limits#guides",
-	"changing-limits":   "trying-a-limit",
-	"openai":            "model-apis#staying-under-a-providers-rate-limits",
-	"benchmarks":        "performance#how-the-benchmarks-were-run",
-	"overload":          "alerts#overload",
-	"sizing":            "performance#memory",
-	"policy-testing":    "policy-writing#changing-a-policy-safely",
-	"api-keys":          "web-routes#users-and-api-keys",
-	"editor-lock":       "browser#one-editor-at-a-time",
-	"one-leader":        "programs#leader-election",
-	"workers":           "programs#celery-workers",
-	"middleware":        "proxy#go-middleware",
-	"redis-maintenance": "redis-failures",
-	"cron":              "scripts#a-cron-job-on-ten-machines",
-	"gpus":              "scripts#give-each-job-its-own-gpus",
-	"readers-writer":    "scripts#readers-and-one-writer",
-	"interactive-first": "tenants#interactive-work-first",
-	"upgrading-older":   "upgrading",
-	"messages":          "troubleshooting",
-}
-
 // handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a
 // server starts sooner.
 func handleDocs(mux *http.ServeMux) {
@@ -98,22 +70,11 @@ func handleDocs(mux *http.ServeMux) {
 		}
 	}
 	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
-	mux.Handle("GET /docs", redirect("docs/"))
-	// A #fragment in the redirect would replace the fragment of the old link. So the new section goes into the query,
-	// and docs/search.js chooses between the two.
-	for name, place := range moved {
-		mux.Handle("GET /docs/"+name, redirect(strings.Replace(place, "#", "?section=", 1)))
-	}
-}
-
-// redirect returns a handler that redirects to a relative address, which [http.RedirectHandler] would make absolute.
-// The redirect is temporary. A browser would remember a permanent one even after a rollback to a release that lacks the
-// target.
-func redirect(to string) http.HandlerFunc {
-	return func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Location", to)
+	// http.RedirectHandler would make the address absolute, which is wrong where a proxy serves permitd below a path.
+	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Location", "docs/")
 		w.WriteHeader(http.StatusFound)
-	}
+	})
 }
 
 // page is a page of the documentation. The exported fields are for the template.

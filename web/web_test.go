@@ -16,38 +16,17 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// releasedNames are the pages and files below /docs/ that people may have linked to.
-const releasedNames = `style.css search.js search.json explorer.js
-	alerts api api-admin api-keys api-retries backups benchmarks changing-limits channel ci-locks clients commands
-	configuration console cron definitions editor-lock explorer glossary go gpus guarantees hard-limits history
-	how-it-works install interactive-first java javascript kubernetes leases limits limits-in-git middleware
-	model-apis monitoring one-leader openai operating overload performance policies policy-abi policy-testing
-	policy-writing proxy python queue rates readers-writer recipes redis redis-failures redis-maintenance
-	redis-sentinel run security semaphores sizing tenants troubleshooting tutorial upgrading upgrading-older workers
-	writing-a-client`
-
-func TestEveryReleasedAddressOfTheManualEndsAtAPageAndItsSection(t *testing.T) {
+func TestTheManualsAddressWorksWithoutItsSlashBelowAPath(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.StripPrefix("/below", Handler()))
 	defer server.Close()
-	addresses := []string{"/docs", "/docs/"}
-	for name := range strings.FieldsSeq(releasedNames) {
-		addresses = append(addresses, "/docs/"+name)
-	}
-	for _, address := range addresses {
-		answer, err := testenv.HTTP.Get(server.URL + "/below" + address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		html, err := io.ReadAll(answer.Body)
-		_ = answer.Body.Close()
-		at := answer.Request.URL // after redirects
-		if err != nil || answer.StatusCode != http.StatusOK {
-			t.Errorf("%s leads to %s: got %s and the error %v, want 200", address, at, answer.Status, err)
-		}
-		if id := at.Query().Get("section"); id != "" && !strings.Contains(string(html), ` id="`+id+`"`) {
-			t.Errorf("%s leads to %s, which has no such section", address, at)
-		}
+
+	answer, err := testenv.HTTP.Get(server.URL + "/below/docs")
+	testenv.NoError(t, err)
+	testenv.NoError(t, answer.Body.Close())
+
+	if path := answer.Request.URL.Path; answer.StatusCode != http.StatusOK || path != "/below/docs/" {
+		t.Errorf("got %s at %s, want 200 at /below/docs/", answer.Status, path)
 	}
 }
 

@@ -179,33 +179,6 @@ func TestTheSearchFindsASettingAndSaysWhenNothingMatches(t *testing.T) {
 	v.waitForText("debt_max")
 }
 
-func TestALinkToAHeadingThatMovedLeadsToItsNewPage(t *testing.T) {
-	t.Parallel()
-	docs := serve(t).url + "/docs/"
-	v := openTab(t, docs)
-	for old, want := range map[string]string{
-		"cron":                             "/docs/scripts#a-cron-job-on-ten-machines",
-		"cron#rerunning-a-job-that-failed": "/docs/scripts#rerunning-a-job-that-failed",
-		"gpus#what-a-failure-does":         "/docs/scripts#give-each-job-its-own-gpus", // the heading is gone
-		// This heading went elsewhere than the rest of its page.
-		"workers#failing-open":       "/docs/clients#failing-open",
-		"operating#backup":           "/docs/backups#backup", // its page stayed
-		"guarantees#how-it-works":    "/docs/how-it-works#how-it-works",
-		"guarantees#failover":        "/docs/how-it-works#failover", // Performance has such a heading too.
-		"operating#the-console":      "/docs/console#the-console",
-		"upgrading#from-release-04":  "/docs/upgrading#from-release-05-or-older",
-		"upgrading#the-api":          "/docs/upgrading#from-release-05-or-older",
-		"tenants#shares":             "/docs/tenants#a-queue-for-each-tenant",
-		"run#exit-codes":             "/docs/commands#exit-codes", // its page was gone, and is back without it
-		"overload#too-many-balances": "/docs/alerts#too-many-balances",
-		"install":                    "/docs/#installing",
-	} {
-		v.runScript(fmt.Sprintf("void location.assign(%q)", docs+old))
-		v.waitUntil(fmt.Sprintf(`location.pathname + location.hash === %q &&
-			document.querySelector(":target").getBoundingClientRect().top < 400`, want))
-	}
-}
-
 // A request to another host would break the page's policy, which the browser's console reports.
 func TestTheExplorerSendsARequestToItsServer(t *testing.T) {
 	t.Parallel()

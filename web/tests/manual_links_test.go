@@ -2,7 +2,6 @@ package tests
 
 import (
 	"cmp"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -10,29 +9,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/chromedp/chromedp"
 )
 
-// releasedHeading is a link to a heading of a release since 0.10, and the link to the place that has its text today.
-type releasedHeading struct{ old, now string }
-
-// releasedHeadings reads testdata/headings-*.txt. Each line has a link, and then its new place if the heading moved.
-func releasedHeadings(t *testing.T) (headings []releasedHeading) {
-	t.Helper()
-	var lists []byte
-	for minor := 10; minor <= 21; minor++ {
-		lists = append(lists, readPage(t, fmt.Sprintf("../testdata/headings-0.%d.txt", minor))...)
-	}
-	for line := range strings.Lines(string(lists)) {
-		if links := strings.Fields(line); len(links) > 0 && links[0] != "#" {
-			headings = append(headings, releasedHeading{old: links[0], now: links[len(links)-1]})
-		}
-	}
-	return headings
-}
-
-// leadsStraightToText reports whether a link such as api#errors or ./ works without a redirect.
+// leadsStraightToText reports whether a link such as api#errors or ./ names a page and a heading of the manual.
 func leadsStraightToText(t *testing.T, link string) bool {
 	t.Helper()
 	path, id, _ := strings.Cut(link, "#")
@@ -42,56 +21,6 @@ func leadsStraightToText(t *testing.T, link string) bool {
 		}
 	}
 	return false
-}
-
-func TestEveryReleasedHeadingHasAPlaceAndNoStub(t *testing.T) {
-	t.Parallel()
-	for _, h := range releasedHeadings(t) {
-		if !leadsStraightToText(t, h.now) {
-			t.Errorf("%s is gone: write the new place of %s into testdata/headings-*.txt", h.now, h.old)
-		}
-		if h.old != h.now && leadsStraightToText(t, h.old) {
-			t.Errorf("%s exists, so a link to it stays there, want it to lead to %s", h.old, h.now)
-		}
-	}
-}
-
-// A Markdown file cannot redirect. So where a topic has got a page of its own, the old page keeps its headings as
-// invisible anchors, in a paragraph that links to the new page. The served manual leaves those anchors out.
-func TestTheMarkdownOfASplitPageKeepsItsAnchorsBesideALinkToTheNewPage(t *testing.T) {
-	t.Parallel()
-	splitFrom := map[string]string{
-		"polling": "queue", "kubernetes": "operating", "reverse-proxy": "operating", "configuration": "operating",
-		"budgets": "rates", "lease-details": "leases", "run-details": "run", "api-admin": "api",
-		"python-streaming": "python", "java-migration": "java", "web-routes": "programs",
-	}
-	for _, h := range releasedHeadings(t) {
-		oldPage, id, _ := strings.Cut(h.old, "#")
-		newPage, _, _ := strings.Cut(h.now, "#")
-		if splitFrom[newPage] != oldPage {
-			continue
-		}
-		_, rest, _ := strings.Cut(string(readPage(t, "../docs/"+oldPage+".md")), `<a id="`+id+`"></a>`)
-		paragraph, _, _ := strings.Cut(rest, "\n\n")
-
-		if want := "](" + newPage + ".md)"; !strings.Contains(paragraph, want) {
-			t.Errorf("%s.md has %q after the anchor %s, want a paragraph with %q", oldPage, paragraph, id, want)
-		}
-	}
-}
-
-// If this test fails, the heading needs an entry in docs/search.js.
-func TestTheBrowserFollowsEveryReleasedHeadingThatMoved(t *testing.T) {
-	t.Parallel()
-	docs := serve(t).url + "/docs/"
-	v := openTab(t, docs)
-	for _, h := range releasedHeadings(t) {
-		if h.old != h.now {
-			v.runActions(chromedp.Evaluate[chromedp.Void](fmt.Sprintf("void location.assign(%q)", docs+h.old)))
-			want := docs + strings.TrimPrefix(h.now, "./")
-			v.waitUntil(fmt.Sprintf(`location.href === %q && document.querySelector(":target")`, want))
-		}
-	}
 }
 
 var (
@@ -108,7 +37,6 @@ var (
 	}
 )
 
-// Old links work through redirects, but those of today's messages, console, clients and deployment files need none.
 func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T) {
 	t.Parallel()
 	links := 0
@@ -119,8 +47,6 @@ func TestEveryLinkToTheManualInTheRepositoryLeadsStraightToItsText(t *testing.T)
 		case entry.IsDir() && slices.Contains(foreignFolders, entry.Name()):
 			return fs.SkipDir
 		case !entry.Type().IsRegular() || !slices.Contains(filesWithLinks, cmp.Or(filepath.Ext(file), entry.Name())):
-			return nil
-		case entry.Name() == "manual_browsing_test.go": // It tries old links.
 			return nil
 		}
 		for line := range strings.Lines(string(readPage(t, file))) {
