@@ -173,3 +173,25 @@ func checkLeaseAndPause(t *testing.T, reign *quorum.Reign, want string, changes 
 		t.Errorf("killed after %d changes: got no pause, want one", changes)
 	}
 }
+
+// Staging may be restored from production's backup. Its servers must then not mistake production's nodes for their own.
+func TestAnInstallationKeepsItsNameUntilARestore(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		nodes := newCluster(t, 6)
+		production, staging := nodes.subset("abc"), nodes.subset("def")
+		first := production.mustServe(heldLease...).State()[quorum.KeyInstallation]
+		backup := production.mustServe().Snapshot()
+		if second := backup.State[quorum.KeyInstallation]; first == "" || second != first {
+			t.Errorf("two leaders name the installation %q and %q, want one name", first, second)
+		}
+
+		config := configAcceptingSurvivors(staging.wired(killedAfter(enoughChanges)))
+		config.Backup = &backup
+		_, err := quorum.Restore(t.Context(), config)
+		testenv.NoError(t, err)
+
+		if restored := staging.mustServe().State()[quorum.KeyInstallation]; restored == "" || restored == first {
+			t.Errorf("the restored installation is named %q, want another name than %q", restored, first)
+		}
+	})
+}

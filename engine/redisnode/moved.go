@@ -71,6 +71,7 @@ type redisHistory struct {
 	mu           sync.Mutex
 	incarnations []string    // incarnations has the serverInfo.incarnationID of each Redis, the current one last.
 	last         quorum.Last // last is the batch that the current Redis has last shown or acknowledged.
+	installation ownInstallation
 }
 
 func (t *redisHistory) lastBatch() quorum.Last {
@@ -101,7 +102,10 @@ func (c *conn) distrustIfOutdated(
 	defer t.mu.Unlock()
 	changed := len(t.incarnations) == 0 || t.incarnations[len(t.incarnations)-1] != c.incarnationID
 	returned := changed && slices.Contains(t.incarnations, c.incarnationID)
-	outdated := returned || record.Last.Compare(newestSeen) < 0
+	// leave has taken another installation's Redis for the new primary, and nobody should wait for that one.
+	leftInVain := record.Left && t.installation.strayed
+	t.installation.strayed = false
+	outdated := returned || leftInVain || record.Last.Compare(newestSeen) < 0
 	// Without a run_id, report.lua sees no restart, and takes reports only once .fields is gone.
 	looksIntact := record.Remembers || c.runID == ""
 	if outdated && (looksIntact || record.Left) { // rule: an outdated Redis is put out

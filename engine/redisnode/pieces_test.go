@@ -57,12 +57,17 @@ type replica struct {
 
 func startReplica(t *testing.T, servers ...*redistest.Server) *replica {
 	t.Helper()
+	return startReplicaOn(t, newNodes(t, servers...)...)
+}
+
+func startReplicaOn(t *testing.T, nodes ...quorum.Node) *replica {
+	t.Helper()
 	r := &replica{reigns: make(chan *quorum.Reign, 100), logPath: filepath.Join(t.TempDir(), "log")}
 	logFile, err := os.Create(r.logPath)
 	testenv.NoError(t, err)
 	t.Cleanup(func() { _ = logFile.Close() })
 	r.Replica, err = quorum.Open(quorum.Config{
-		Nodes: newNodes(t, servers...),
+		Nodes: nodes,
 		Hasty: true,
 		Log:   slog.New(slog.NewTextHandler(logFile, nil)),
 		Lead: func(reign *quorum.Reign) {

@@ -5,7 +5,7 @@ local state, reload = KEYS[1], KEYS[2]
 local run, durable, term, replica, cluster, formerly = unpack(ARGV)
 
 local record = redis.call('HMGET', state, '.promised', '.fields', '.durable', '.cluster', '.last', 'leader', 'longest',
-  '.report', '.given-up', '.witnesses', '.left')
+  '.report', '.given-up', '.witnesses', '.left', 'installation')
 local promised, fields, was_durable, its_cluster = unpack(record, 1, 4)
 local its_term, its_run = string.match(promised or '', '^(%d+) (%S+)')
 local remembers = tonumber(fields) == redis.call('HLEN', state) and (its_run == run or (was_durable == '1' and durable == '1'))
@@ -24,4 +24,4 @@ end
 -- parsePromiseReply in record.go names these values.
 local time = redis.call('TIME')
 return {outcome, remembers and '1' or '0', promised, its_cluster, record[5], parts, record[6], record[7],
-  time[1], time[2], record[8], record[9], record[10], record[11]}
+  time[1], time[2], record[8], record[9], record[10], record[11], record[12]}
