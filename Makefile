@@ -1,7 +1,7 @@
 # Every target is a line of `make help`, and each line that begins with ##@ is a heading there.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all compat cold-test cold-test-all race repeat ci release-check deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck mutantcheck apicheck openapi/into
+.PHONY: help run quorum .run/permitd cluster build test test-short test-go test-all cold-test cold-test-all race repeat ci release-check deploy-check redis-matrix platforms release tools sim replay model-check mutate chaos bench bench-peers guests lint fmt fmtcheck tidy cover fuzz docs screenshots openapi openapicheck mutantcheck apicheck openapi/into
 
 GO          ?= go
 export GO
@@ -42,7 +42,7 @@ lint: ## install and run the linters and type checkers; LANGUAGES="go python" fo
 
 ##@ Before a merge or a release
 
-test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and the released clients; installs all that they need
+test-all: ## also the browser, other languages, policies in Go, servers with little memory, the manual's transcripts, the deployment files and earlier releases; installs all that they need
 	@.ci/test.sh all $(TESTFLAGS)
 
 ci: ## what CI runs (needs root and micromamba)
@@ -128,9 +128,6 @@ tidy: ## fail where go mod tidy would change something
 	$(GO) -C deploy/bench/peers/etcd mod tidy -diff
 
 ##@ Parts of make release-check
-
-compat: ## the tests against every released program, of which make test-all builds only two
-	@.ci/test.sh compat $(TESTFLAGS)
 
 race: ## make test-go under the race detector, in random order; it runs fewer tests at once, since each needs far more CPU
 	@.ci/test.sh go -race -shuffle=on -parallel 3 $(TESTFLAGS)

@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix replay staticcheck newest-go ordinary compat sim model-check race chaos mutate"
+steps="build redis-matrix replay staticcheck newest-go ordinary sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in

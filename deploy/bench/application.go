@@ -3,22 +3,16 @@ package main
 // This file builds, starts and directs the applications in the folder callers. callers/main.go explains their orders.
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"time"
 
 	"github.com/permitd/permitd/deploy/internal/cache"
-	"github.com/permitd/permitd/deploy/internal/released"
 )
 
 var libraries = []string{"go", "python", "js", "java"}
-
-var libraryRelease = flag.String("release", baseline.String(),
-	"the release for -old-libraries, and the one that the rows ordinary-* compare with; 0.20 or later")
 
 const dayMillis = 86_400_000
 
@@ -39,21 +33,12 @@ func (t *tally) add(other tally) {
 
 func (t tally) calls() int { return t.grants + t.failures }
 
-// comparedRelease returns the release that the flag -release names.
-func (b *bench) comparedRelease() released.Release {
-	i := slices.IndexFunc(released.All, func(r released.Release) bool { return r.String() == *libraryRelease })
-	if i < 0 || !released.All[i].Since(released.V20) {
-		b.Fatalf("bench: -release %s: want a release from 0.20 to %s", *libraryRelease, released.Last)
-	}
-	return released.All[i]
-}
-
-// librarySource returns the source tree of the checkout or, if old is true, that of the compared release.
+// librarySource returns the source tree of the checkout or, if old is true, that of the baseline.
 func (b *bench) librarySource(old bool) string {
 	if !old {
 		return b.inCheckout(".")
 	}
-	source, err := b.comparedRelease().Source()
+	source, err := baseline.Source()
 	b.check(err)
 	return source
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // baseline is the release that the checkout is compared with.
-const baseline = released.Last
+var baseline = released.Last
 
 // lossMax is the fraction by which the checkout may be slower than the baseline.
 const lossMax = 0.1

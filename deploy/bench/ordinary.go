@@ -137,7 +137,7 @@ func (b *bench) compareSuccesses(oneAtATime bool, start func(old bool) func() ta
 	}
 	share := func(t tally) float64 { return float64(t.grants) / float64(t.calls()) }
 	b.atLeast(successMin, share(ours), "succeed")
-	b.atLeast(successMin, share(ours)/share(theirs), "x release "+*libraryRelease)
+	b.atLeast(successMin, share(ours)/share(theirs), "x the release")
 	b.note = fmt.Sprintf("%d of %d beside %d of %d", ours.grants, ours.calls(), theirs.grants, theirs.calls())
 }
 
@@ -196,7 +196,7 @@ func (b *bench) permitdProgram(old bool) string {
 	if !old {
 		return os.Args[0]
 	}
-	program, err := b.comparedRelease().Program()
+	program, err := baseline.Program()
 	b.check(err)
 	return program
 }

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"flag"
 	"fmt"
-	"math"
 	"math/big"
 	"net/http"
 	"os"
@@ -99,9 +98,6 @@ func (s storm) measure(b *bench) {
 	elections, handshakes := totals()
 	changes := elections - electionsBefore
 	b.compare("=", 1, changes, "changes of leader", changes == 1)
-	if handshakes == 0 { // Releases before 0.18 lack the metric.
-		handshakes = math.NaN()
-	}
 	b.atMost(1.3, (handshakes-handshakesBefore)/moving, "handshakes each")
 	b.atMost(livenessFailures-1, float64(max(failedProbes[0], failedProbes[1])), "failed probes in a row")
 	b.report(pairs.longest.Seconds(), "s pause")

@@ -8,7 +8,6 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -17,7 +16,6 @@ var watchRows = []row{
 	{"watches", "300 idle watches through a follower: added CPU of both servers", (*bench).idleWatches},
 	{"watches3000", "the same with 3,000 whose leases are renewed, and the slowest change", (*bench).renewedWatches},
 	{"watchhuge", "the slowest change of 300 watches, beside one of a huge, busy semaphore", (*bench).hugeWatch},
-	{"watchold", "the mean delay of 300 watches whose leader runs 0.13", (*bench).watchesOfOldLeader},
 }
 
 // watchedLocks is a cluster of two servers with locks that are held.
@@ -29,20 +27,11 @@ type watchedLocks struct {
 	delays chan time.Duration
 }
 
-// startV13 starts the last release that has a poller for each watched semaphore.
-func (b *bench) startV13(redis ...string) *process {
-	program, err := released.V13.Program()
-	b.check(err)
-	return b.launch(&process{program: program}, "serve", b.storeFlags(redis))
-}
-
-func (b *bench) holdLocks(
-	startLeader, startFollower func(...string) *process, count int, ttl time.Duration,
-) *watchedLocks {
+func (b *bench) holdLocks(count int, ttl time.Duration) *watchedLocks {
 	nodes := b.startNodes()
 	l := &watchedLocks{bench: b, count: count, delays: make(chan time.Duration, count)}
-	l.leader = startLeader(nodes...)
-	l.follower = startFollower(nodes...)
+	l.leader = b.startServer(nodes...)
+	l.follower = b.startServer(nodes...)
 	c := b.client(l.follower.url)
 	inParallel(count, callers, func(i int) {
 		_, err := c.Acquire(context.Background(), fmt.Sprint("lock", i), client.Request{Limit: 1, TTL: ttl})
@@ -113,15 +102,11 @@ func (l *watchedLocks) measureDelays(length time.Duration) (mean, slowest float6
 }
 
 func (b *bench) idleWatches() {
-	old := b.holdLocks(b.startV13, b.startV13, 300, time.Hour).addedCores(b.length / 3)
-	b.End()
-	ours := b.holdLocks(b.startServer, b.startServer, 300, time.Hour).addedCores(b.length / 3)
-	b.atMost(0.2, ours/old, "x release 0.13")
-	b.note = fmt.Sprintf("%.1f%% beside %.1f%% of a core", 100*ours, 100*old)
+	b.atMost(0.033, b.holdLocks(300, time.Hour).addedCores(b.length/3), "cores")
 }
 
 func (b *bench) renewedWatches() {
-	locks := b.holdLocks(b.startServer, b.startServer, 3000, usualTTL)
+	locks := b.holdLocks(3000, usualTTL)
 	b.checkTime(0.33, locks.addedCores(renewalCycle), "cores")
 	mean, slowest := locks.measureDelays(renewalCycle)
 	b.checkTime(0.5, slowest, "s")
@@ -129,7 +114,7 @@ func (b *bench) renewedWatches() {
 }
 
 func (b *bench) hugeWatch() {
-	locks := b.holdLocks(b.startServer, b.startServer, 300, time.Hour)
+	locks := b.holdLocks(300, time.Hour)
 	huge := client.Definition{Limit: 1, ShareBy: "tenant", Limits: &client.Limits{}}
 	huge.ShareBudgets = map[string]map[string]client.Budget{}
 	// A budget that refills makes the semaphore differ at every poll.
@@ -154,17 +139,4 @@ func (b *bench) hugeWatch() {
 	mean, slowest := locks.measureDelays(b.length / 2)
 	b.checkTime(0.5, slowest, "s")
 	b.note = fmt.Sprintf("a change takes %.2f s on average", mean)
-}
-
-func (b *bench) watchesOfOldLeader() {
-	meanDelay := func(startFollower func(...string) *process) float64 {
-		defer b.End()
-		locks := b.holdLocks(b.startV13, startFollower, 300, time.Hour)
-		locks.openPages()
-		mean, _ := locks.measureDelays(b.length / 2)
-		return mean
-	}
-	ours, old := meanDelay(b.startServer), meanDelay(b.startV13)
-	b.checkTimeRegression(ours, old)
-	b.note = fmt.Sprintf("%.2f s beside %.2f s through a follower of 0.13", ours, old)
 }

@@ -14,7 +14,7 @@
 // After each order, the command prints how many calls were granted and how many have failed since the last order. At
 // the end of stdin it closes its clients, although calls are under way.
 //
-// The benchmark also builds this file against earlier releases, so it may use only what 0.20 has.
+// The benchmark also builds this file against the last release, so it may use only what that release has.
 package main
 
 import (

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/json"
-	"errors"
-	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -17,13 +15,11 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-var record = flag.Bool("record", false, "have the released programs write the fixtures that are missing")
-
-// fixture is a store that a released program wrote, and what that program answered. Once committed it never changes.
+// fixture is a store that populate filled at the first release of a storage format, and what that release answered.
+// A fixture never changes.
 type fixture struct {
 	Answers answers
 	Content map[string]value // by file name, or by "NODE KEY"
@@ -37,15 +33,18 @@ type value struct {
 	Sorted []redis.Z         `json:",omitempty"`
 }
 
-// This test also runs in a source archive, so it may use neither git nor a released program, except with -record.
+// This test also runs in a source archive, so it may use neither git nor a released program.
 func TestStoredFixturesOpenWhole(t *testing.T) {
+	t.Parallel()
 	testenv.Long(t)
-	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
-		path := fmt.Sprintf("testdata/%s-%s.json.gz", r, kind)
-		if _, err := os.Stat(path); err != nil && *record {
-			recordFixture(t, r, kind, path)
-		}
-		f := readFixture(t, path)
+	for format := 1; format <= 6; format++ {
+		t.Run(fmt.Sprint("format ", format), func(t *testing.T) { openFixtures(t, format) })
+	}
+}
+
+func openFixtures(t *testing.T, format int) {
+	eachStore(t, func(t *testing.T, kind string) {
+		f := readFixture(t, fmt.Sprintf("testdata/stores/format%d-%s.json.gz", format, kind))
 		data := newStore(t, kind)
 		data.restore(t, f.Content)
 		s := start(t, current, data.flags(oldServersStopped, "--durable-nodes")...)
@@ -54,8 +53,8 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 			s.expect(423, "POST "+semaphores+"weighed/acquire", "wait=0")
 			run(t, 0, current, "nodes", "resume", "--yes", "--url", s.url)
 		}
-		s.expect(200, "POST /v1/upgrade/finish", "").has(t, "format=6")
-		verify(s, r, f.Answers)
+		s.expect(200, "GET /v1/upgrade", "").has(t, "format=6")
+		verify(s, format, f.Answers)
 		if kind == "file" {
 			t.Run("a first start accepts its definitions", func(t *testing.T) { declareExport(t, s) })
 		}
@@ -68,17 +67,6 @@ func declareExport(t *testing.T, s *server) {
 	file := testenv.TempFile(t, run(t, 0, current, "export", "--url", s.url))
 	fresh := start(t, current, "--data", ":memory:", "--declare", file)
 	run(t, 0, current, "import", file, "--dry-run", "--exit-code", "--url", fresh.url)
-}
-
-func recordFixture(t *testing.T, r released.Release, kind, path string) {
-	data := newStore(t, kind)
-	old := start(t, must(r.Program()), data.flags("--durable-nodes")...)
-	a := populate(old, r)
-	old.kill()
-	file := must(os.Create(path))
-	w := gzip.NewWriter(file)
-	err := json.NewEncoder(w).Encode(fixture{Answers: a, Content: data.dump(t)})
-	testenv.NoError(t, errors.Join(err, w.Close(), file.Close()))
 }
 
 func readFixture(t *testing.T, path string) (f fixture) {

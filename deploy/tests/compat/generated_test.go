@@ -10,16 +10,31 @@ import (
 	"github.com/permitd/permitd/openapi"
 )
 
-// The test downloads OpenAPI Generator, and generates a Go client from the document. testdata/generated then uses
-// that client against a server, and fails if a call goes wrong. Under `make compat`, it must also work with a server of
-// release 0.15, which refuses the field stay. So the client must send no field that its user has not set.
+// testdata/generated uses a Go client that OpenAPI Generator has made, and fails if a call goes wrong. The last release's
+// server refuses a field that it does not know, so the client must send no field that its user has not set.
 func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T) {
 	t.Parallel()
+	last := released.Last.NeedProgram(t)
+	client := generateClient(t, openapi.Document)
+
+	run(t, 0, client, "-strict", start(t, current, "--data=:memory:").url)
+	run(t, 0, client, start(t, last, "--data=:memory:").url)
+}
+
+// A generated client refuses a response that lacks a field which its document requires.
+func TestAClientGeneratedFromTheLastReleasesDocumentWorks(t *testing.T) {
+	t.Parallel()
+	document := must(os.ReadFile(filepath.Join(released.Last.NeedSource(t), "openapi/openapi.json")))
+
+	run(t, 0, generateClient(t, document), start(t, current, "--data=:memory:").url)
+}
+
+// generateClient builds testdata/generated with a client for the document, and returns the program's path.
+func generateClient(t *testing.T, document []byte) string {
 	testenv.Need(t, "java", "mvn")
-	released.Need(t)
 	const version = "7.27.0"
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "openapi.json"), openapi.Document, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "openapi.json"), document, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.CopyFS(dir, os.DirFS("testdata/generated")); err != nil {
@@ -49,8 +64,5 @@ func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T)
 			t.Fatalf("running %v: %v\n%s", cmd, err, out)
 		}
 	}
-
-	for _, program := range withProgramOf(released.V15) {
-		run(t, 0, filepath.Join(dir, "client"), start(t, program, newStore(t, "file").flags()...).url)
-	}
+	return filepath.Join(dir, "client")
 }

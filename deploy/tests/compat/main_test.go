@@ -1,6 +1,5 @@
-// Package compat guards two promises: what a release stored opens whole, and a program written for a release keeps
-// working. Its tests run the released programs and clients, which they build from git history. `make test-all`
-// builds only two of the programs, and leaves the tests that need another to `make compat`.
+// Package compat guards two promises: what any release stored opens whole, and a program that follows the last release's
+// user docs keeps working. Its tests take the released programs and clients from the git history.
 package compat
 
 import (
@@ -22,34 +21,12 @@ import (
 
 const waitTimeout = testenv.Patience
 
-var (
-	releases = released.All[:len(released.All)-1]
-	current  string // the program of this tree, for which the test binary stands in
-)
+// current is this tree's program, for which the test binary stands in.
+var current string
 
 func TestMain(m *testing.M) {
 	current = launch.ActAsPermitd()
 	m.Run()
-}
-
-// eachRelease runs a test for each of the releases, side by side.
-func eachRelease(t *testing.T, releases []released.Release, test func(t *testing.T, r released.Release)) {
-	t.Parallel()
-	released.Need(t)
-	for _, r := range releases {
-		t.Run(r.String(), func(t *testing.T) {
-			t.Parallel()
-			test(t, r)
-		})
-	}
-}
-
-// withProgramOf returns today's program, and before it the release's if this size of the suite has that.
-func withProgramOf(r released.Release) []string {
-	if !r.IsBuilt() {
-		return []string{current}
-	}
-	return []string{must(r.Program()), current}
 }
 
 // must is for the set-up, where an error says nothing about permitd.

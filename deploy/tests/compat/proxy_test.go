@@ -31,17 +31,18 @@ var proxyRefusals = []struct {
 // multiplyBy is a command that lacks its factor. The configuration has tabs, because a space ends an argument.
 const multiplyBy = "policy bind NAME builtin:weights --config attribute\ttier\n*\t"
 
-// A proxy shows permitd's refusals to end users, without the last clause if that has a command. The proxy of 0.16 must
-// give the same statuses and beginnings in front of today's server as in front of its own, and so must today's proxy.
+// A proxy shows permitd's refusals to end users, without the last clause if that has a command. The last release's
+// proxy must give the same statuses and beginnings in front of today's server as in front of its own, and so must
+// today's proxy.
 func TestAProxyShowsEndUsersNoCommandAndTheSameStatuses(t *testing.T) {
 	t.Parallel()
-	old := released.V16.NeedProgram(t)
+	old := released.Last.NeedProgram(t)
 	upstream := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(upstream.Close)
 	for name, programs := range map[string]struct{ proxy, server string }{
-		"0.16 alone":   {old, old},
-		"an old proxy": {old, current},
-		"today":        {current, current},
+		"the last release":            {old, old},
+		"its proxy at today's server": {old, current},
+		"today":                       {current, current},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -35,23 +35,19 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 	s.expect(200, "GET "+semaphores+"closed", "").has(t, "status.waiting=0")
 }
 
-func TestReleasedClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
-	const tools = "../../clients/.venv/bin/" // see make tools
+func TestTheLastReleasesClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
+	t.Parallel()
 	testenv.Need(t, tools+"python", tools+"node")
 	const python = "import sys; sys.path.insert(0, sys.argv[2]); import permitd; " +
 		"permitd.Client(sys.argv[1]).acquire('closed')"
 	const node = `const {Permitd} = await import(process.argv[2]); await new Permitd(process.argv[1]).acquire("closed")`
-	eachRelease(t, releases[1:], func(t *testing.T, r released.Release) {
-		source := must(r.Source())
-		url := start(t, current, "--data=:memory:").url
-		if r.IsBuilt() {
-			// The command run uses the Go client over the lease channel, and acquire uses REST.
-			program := must(r.Program())
-			refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
-			refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
-		}
-		refusesFinally(t, url, tools+"python", "-B", "-c", python, url, filepath.Join(source, "deploy/clients/python"))
-		refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url,
-			filepath.Join(source, "web/static/permitd.js"))
-	})
+	source, program := released.Last.NeedSource(t), released.Last.NeedProgram(t)
+	url := start(t, current, "--data=:memory:").url
+
+	// The command run uses the Go client over the lease channel, and acquire uses REST.
+	refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
+	refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
+	refusesFinally(t, url, tools+"python", "-B", "-c", python, url, filepath.Join(source, "deploy/clients/python"))
+	refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url,
+		filepath.Join(source, "web/static/permitd.js"))
 }

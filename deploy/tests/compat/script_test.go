@@ -22,8 +22,7 @@ const scriptFile = "testdata/script.txt"
 
 func TestAScriptOfTheLastReleaseGetsTheSameResults(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	compareScript(t, must(released.Last.Program()), current, changesSince(t, released.Last))
+	compareScript(t, released.Last.NeedProgram(t), current, changesSince(t, released.Last))
 }
 
 // compareScript runs the script with both programs, each against a server of its own. changelog must explain each

@@ -11,18 +11,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/url"
-	"reflect"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 const (
@@ -69,15 +65,14 @@ func (s *store) flags(forRedis ...string) []string {
 	return append(forRedis, "--redis", strings.Join(s.addresses(), ","))
 }
 
-func eachStore(t *testing.T, releases []released.Release, test func(t *testing.T, r released.Release, kind string)) {
+// eachStore runs a test with each kind of store, side by side.
+func eachStore(t *testing.T, test func(t *testing.T, kind string)) {
 	t.Parallel()
-	for _, r := range releases {
-		for _, kind := range []string{"file", "redis"} {
-			t.Run(r.String()+"-"+kind, func(t *testing.T) {
-				t.Parallel()
-				test(t, r, kind)
-			})
-		}
+	for _, kind := range []string{"file", "redis"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			test(t, kind)
+		})
 	}
 }
 
@@ -92,7 +87,7 @@ func populate(s *server, r released.Release) answers {
 	s.expect(201, "PUT /v1/policies/gold", guest(r, "rust/gold.wasm"))
 	a := answers{"policy": s.expect(200, "PUT /v1/policies/gold", large)}
 	shadow := `"shadow":{"name":"gold"}`
-	if r == released.V01 {
+	if r.Format == 1 {
 		shadow = `"policy":{"name":"gold","mode":"shadow"},"priority_step":"1m"`
 	}
 	for name, definition := range map[string]string{
@@ -115,31 +110,19 @@ func populate(s *server, r released.Release) answers {
 	s.expect(200, "POST "+semaphores+oddName+"/release", "keep=3&lease="+a["partial"].text("lease"))
 	a["definition"] = s.expect(200, "PATCH "+semaphores+oddName, `{"limit":2}`)
 
-	if r.Since(released.V03) {
+	if r.Format >= 3 {
 		populateLimits(s, a)
 	}
-	if r.Since(released.V05) {
+	if r.Format >= 5 {
 		populatePauses(s, a)
 	}
-	if r.Since(released.V06) {
+	if r.Format >= 6 {
 		populateObserving(s, a)
 	}
-	if r.Since(released.V11) {
-		populateTopUps(s, a)
+	if r == released.Last {
+		populateOptionalFields(s, a)
 	}
-	if r.Since(released.V12) {
-		populateKeyAndFreeze(s, a)
-	}
-	if r.Since(released.V16) {
-		populateList(s, a)
-	}
-	if r.Since(released.V20) {
-		populateNamedRate(s, a)
-	}
-	if r.Since(released.V21) {
-		populateUndeclared(s, a)
-	}
-	if r.Since(released.V04) {
+	if r.Format >= 4 {
 		populateQuotas(s, a)
 		s.expect(204, "POST /v1/secret/rotate", "") // the leases above keep their old secret
 	}
@@ -245,7 +228,24 @@ func verifyObserving(s *server, a answers) {
 		has(s.t, "id="+a["over limit"].text("id"), "over_limit=true")
 }
 
-// populateTopUps stores what release 0.11 added to a budget.
+// populateOptionalFields stores what format 6 has gained since its fixture was written.
+func populateOptionalFields(s *server, a answers) {
+	populateTopUps(s, a)
+	populateKeyAndFreeze(s, a)
+	populateList(s, a)
+	populateNamedRate(s, a)
+	populateUndeclared(s, a)
+}
+
+func verifyOptionalFields(s *server) {
+	verifyTopUps(s)
+	verifyKeyAndFreeze(s)
+	verifyList(s)
+	verifyNamedRate(s)
+	verifyUndeclared(s)
+}
+
+// populateTopUps stores a rate and a quota that were topped up.
 func populateTopUps(s *server, a answers) {
 	const name = semaphores + "topped-up"
 	s.expect(201, "PUT "+name, `{"budgets":{"tokens":{"rate":"100/8760h"},"monthly":{"quota":1000,"per":"month"}}}`)
@@ -261,7 +261,7 @@ func verifyTopUps(s *server) {
 
 const keyedTopUp = "budget=tokens&amount=20&key=invoice-1&reason=paid"
 
-// populateKeyAndFreeze stores what release 0.12 added: the key of a top-up, and a freeze.
+// populateKeyAndFreeze stores the key of a top-up, and a freeze.
 func populateKeyAndFreeze(s *server, a answers) {
 	const name = semaphores + "frozen-api"
 	s.expect(201, "PUT /v1/templates/frozen-*", `{"limit":1}`)
@@ -277,7 +277,7 @@ func verifyKeyAndFreeze(s *server) {
 	s.expect(200, "POST "+name+"/topup", keyedTopUp).has(s.t, "added=0", "repeated=true")
 }
 
-// populateList stores what release 0.16 added: a list of policies, and opening hours in a time zone.
+// populateList stores a list of policies, and opening hours in a time zone.
 func populateList(s *server, a answers) {
 	a["list of policies"] = s.expect(201, "PUT "+semaphores+"listed", `{"limit":100,"policy":[
 		{"name":"builtin:hours","config":"zone Europe/Paris\nopen Mon-Sun 00:00-24:00"},
@@ -290,7 +290,7 @@ func verifyList(s *server) {
 		has(s.t, "permits.0.weight=9")
 }
 
-// populateNamedRate stores what release 0.20 added: a rate that a request has named, without a declaration.
+// populateNamedRate stores a rate that a request has named, without a declaration.
 func populateNamedRate(s *server, a answers) {
 	a["named rate"] = s.expect(200, "POST "+semaphores+"named-rate/consume", "rate=3/366d&limit=4&cost.requests=2")
 }
@@ -302,7 +302,7 @@ func verifyNamedRate(s *server) {
 	s.expect(429, "POST "+name+"/consume", "rate=2/366d&limit=4").has(s.t, "budgets.requests.quota=2")
 }
 
-// populateUndeclared stores what release 0.21 added: a name that was handed back to its callers while it had a holder.
+// populateUndeclared stores a name that was handed back to its callers while it had a holder.
 func populateUndeclared(s *server, a answers) {
 	const name = semaphores + "undeclared"
 	s.expect(201, "PUT "+name, "limit=1")
@@ -318,41 +318,26 @@ func verifyUndeclared(s *server) {
 	s.expect(423, "POST "+name+"/acquire", "limit=2&wait=0").has(s.t, "limit=1", "in_use=1")
 }
 
-// verify checks that a server has all that populate stored, and that the holders can go on.
-func verify(s *server, r released.Release, a answers) {
-	if r.Since(released.V03) {
+// verify checks that a server has all that populate stored in a format, and that the holders can go on.
+func verify(s *server, format int, a answers) {
+	if format >= 3 {
 		verifyLimits(s, a)
 	}
-	if r.Since(released.V04) {
+	if format >= 4 {
 		verifyQuotas(s, a)
 	}
-	if r.Since(released.V05) {
+	if format >= 5 {
 		verifyPauses(s, a)
 	}
-	if r.Since(released.V06) {
+	if format >= 6 {
 		verifyObserving(s, a)
 	}
-	if r.Since(released.V11) {
-		verifyTopUps(s)
-	}
-	if r.Since(released.V12) {
-		verifyKeyAndFreeze(s)
-	}
-	if r.Since(released.V16) {
-		verifyList(s)
-	}
-	if r.Since(released.V20) {
-		verifyNamedRate(s)
-	}
-	if r.Since(released.V21) {
-		verifyUndeclared(s)
-	}
-	verifyDefinitions(s, r, a)
+	verifyDefinitions(s, format, a)
 	verifyPolicy(s, a)
 	verifyLeases(s, a)
 }
 
-func verifyDefinitions(s *server, r released.Release, a answers) {
+func verifyDefinitions(s *server, format int, a answers) {
 	t := s.t
 	got := s.expect(200, "GET "+semaphores+oddName, "")
 	for path, want := range a["definition"] {
@@ -370,7 +355,7 @@ func verifyDefinitions(s *server, r released.Release, a answers) {
 	s.expect(404, "GET "+semaphores+"deleted", "")
 	tried := s.expect(200, "GET "+semaphores+"tried", "")
 	tried.has(t, "definition.shadow.name=gold", "definition.policy.name=<nil>", "definition.paused=true")
-	if r == released.V01 {
+	if format == 1 {
 		tried.has(t, "definition.priority_step=1m")
 	}
 	s.expect(200, "GET "+semaphores+"weighed", "").has(t,
@@ -408,8 +393,14 @@ func verifyLeases(s *server, a answers) {
 
 // Unlike a fixture, this store also has what expires: a lease with a TTL, a cooling permit and an exclusive key.
 func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
-	released.Need(t)
-	eachStore(t, releases, func(t *testing.T, r released.Release, kind string) {
+	t.Parallel()
+	for _, r := range released.All {
+		t.Run(r.String(), func(t *testing.T) { openAfterKill(t, r) })
+	}
+}
+
+func openAfterKill(t *testing.T, r released.Release) {
+	eachStore(t, func(t *testing.T, kind string) {
 		program := r.NeedProgram(t)
 		data := newStore(t, kind)
 		old := start(t, program, data.flags()...)
@@ -418,7 +409,7 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		ended := old.expect(200, "POST "+semaphores+"rate/acquire", "")
 		old.expect(200, "POST "+semaphores+"rate/release", "lease="+ended.text("lease"))
 		timed := old.expect(200, "POST "+semaphores+"rate/acquire", "ttl=1h").text("lease")
-		if r.Since(released.V06) {
+		if r.Format >= 6 {
 			old.dial().exchange(exclusiveAcquire("first"), "granted")
 		}
 		old.kill()
@@ -432,10 +423,13 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		if left > time.Hour || left < 30*time.Minute {
 			t.Errorf("the lease of an hour ends in %v", left)
 		}
-		verify(s, r, a)
+		verify(s, r.Format, a)
+		if r == released.Last {
+			verifyOptionalFields(s)
+		}
 
 		c := s.dial()
-		if r.Since(released.V06) {
+		if r.Format >= 6 {
 			c.exchange(exclusiveAcquire("second"), "refused").has(t, "kind=key_in_use")
 		}
 		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").
@@ -446,121 +440,4 @@ func TestWhatAKilledReleaseLeftOpensWhole(t *testing.T) {
 		start(t, current, data.flags(oldServersStopped)...).expect(200, "GET "+semaphores+"rate", "").
 			has(t, "status.in_use=0", "status.cooling=2")
 	})
-}
-
-// Format 1 is that of release 0.1. The migration is refused while the old server runs, and on Redis also until the
-// operator confirms its end. Then it is interrupted several times, and must still bring all data over.
-func TestFormat1IsMigratedOnlyWhenItsServersAreStoppedAndStaysUntouched(t *testing.T) {
-	release01 := released.V01.NeedProgram(t)
-	eachStore(t, releases[:1], func(t *testing.T, r released.Release, kind string) {
-		data := newStore(t, kind)
-		refuses := func(advice string, flags ...string) {
-			t.Helper()
-			if out := run(t, 78, current, append(flags, "--listen=127.0.0.1:0")...); !strings.Contains(out, advice) {
-				t.Errorf("no %q in\n%s", advice, out)
-			}
-		}
-		old := start(t, release01, data.flags()...)
-		a := populate(old, r)
-		refuses("still running", data.flags(oldServersStopped)...)
-		old.kill()
-		if kind == "redis" {
-			refuses(oldServersStopped, data.flags()...)
-		}
-
-		before := data.dump(t)
-		interruptMigration(t, data)
-		written := 0 // nodes that have the new state
-		for _, node := range data.clients {
-			if node.HExists(t.Context(), "permitd:state", "leader").Val() {
-				written++
-			}
-		}
-		s := start(t, current, data.flags(oldServersStopped)...)
-		if written == 1 { // one of three looks like a loss of data
-			s.expect(200, "POST /v1/nodes/resume", "reason=killed")
-		}
-		verify(s, r, a)
-
-		after := data.dump(t)
-		for name, content := range before {
-			// Release 0.1 has none of these. A server that reads slowly writes the key reload as its heartbeat, also if
-			// it then refuses.
-			ours := strings.HasPrefix(name, "permitd.") || strings.HasSuffix(name, ":state") ||
-				strings.HasSuffix(name, ":reload")
-			if !ours && !reflect.DeepEqual(content, after[name]) {
-				t.Errorf("%s was changed", name)
-			}
-		}
-	})
-}
-
-// interruptMigration kills three servers during their start, and a fourth right after it has read the old data.
-func interruptMigration(t *testing.T, data *store) {
-	s := launch.NewServer(t)
-	for _, lifetime := range []time.Duration{0, 10 * time.Millisecond, 20 * time.Millisecond} {
-		s.Start(current, data.flags(oldServersStopped)...)
-		time.Sleep(lifetime)
-		s.Kill()
-	}
-	s.Start(current, data.flags(oldServersStopped)...)
-	defer s.Kill()
-	// AwaitLog would look too rarely to catch the server before its first write.
-	hasRead := regexp.MustCompile("migrating|msg=ready")
-	deadline := time.Now().Add(waitTimeout)
-	for !hasRead.MatchString(s.Log()) {
-		if time.Now().After(deadline) {
-			t.Fatal("the server does not read the old data")
-		}
-		time.Sleep(200 * time.Microsecond)
-	}
-}
-
-// Node 1 is emptied and refilled. Node 0 then misses a release and a new limit. The migration must take the newer data.
-func TestFormat1IsMigratedFromNodesThatDisagree(t *testing.T) {
-	t.Parallel()
-	release01 := released.V01.NeedProgram(t)
-	data := newStore(t, "redis")
-	old := start(t, release01, data.flags()...)
-	stale := old.expect(200, "POST "+semaphores+"stale/acquire", "create=1&ttl=0")
-	testenv.NoError(t, data.clients[1].FlushAll(t.Context()).Err())
-	testenv.Await(t, "the emptied node is refilled in a new era", func() (document, bool) {
-		nodes := old.expect(200, "GET /v1/nodes", "")
-		return nodes, nodes.number("items.1.era") > nodes.number("items.0.era") && nodes.text("items.1.state") == "up"
-	})
-	data.nodes[0].Stop()
-	old.expect(200, "POST "+semaphores+"stale/release", "lease="+stale.text("lease"))
-	old.expect(200, "PATCH "+semaphores+"stale", "limit=4")
-	a := populate(old, released.V01)
-	old.kill()
-	data.nodes[0].Restart()
-
-	s := start(t, current, data.flags(oldServersStopped)...)
-	s.expect(200, "GET "+semaphores+"stale", "").has(t, "definition.limit=4", "status.in_use=0")
-	verify(s, released.V01, a)
-}
-
-// Two of three nodes are emptied before the migration. The lease survives on the third, but the free permit of db must
-// not be granted.
-func TestGrantsPauseIfMostNodesOfFormat1MayHaveLostLeases(t *testing.T) {
-	t.Parallel()
-	release01 := released.V01.NeedProgram(t)
-	data := newStore(t, "redis")
-	old := start(t, release01, data.flags()...)
-	lease := old.expect(200, "POST "+semaphores+"db/acquire", "create=2&ttl=1h")
-	testenv.Await(t, "the last node has the lease", func() ([]string, bool) {
-		keys := data.clients[2].Keys(t.Context(), "permitd:sem:*").Val()
-		if len(keys) != 1 {
-			return keys, false
-		}
-		state := data.clients[2].HGet(t.Context(), keys[0], "state").Val()
-		return keys, strings.Contains(state, " 3600000000 ") // That is the TTL in microseconds.
-	})
-	old.kill()
-	for _, client := range data.clients[:2] {
-		testenv.NoError(t, client.FlushAll(t.Context()).Err())
-	}
-	s := start(t, current, data.flags(oldServersStopped)...)
-	s.expect(423, "POST "+semaphores+"db/acquire", "wait=0").has(t, "in_use=1")
-	s.expect(200, "POST "+semaphores+"db/renew", "lease="+lease.text("lease"))
 }

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/command"
 )
 
@@ -55,12 +57,12 @@ func (c *channel) exchange(message, answer string) document {
 
 var metricLine = regexp.MustCompile(`(?m)^# TYPE (permitd_\w+) (\w+)`)
 
-// tour uses the API as a program written for r does, and returns all answers.
-func tour(s *server, r released.Release) answers {
+// tour uses the API as a program written for the last release does, and returns all answers.
+func tour(s *server) answers {
 	v := &visitor{server: s, channel: s.dial(), seen: answers{}}
-	v.useLeasesAndPolicies(r)
-	v.useAdditionsUpToFormat6(r)
-	v.useLaterAdditions(r)
+	v.useLeasesAndPolicies()
+	v.useBudgetsAndTrials()
+	v.useOperatorsCalls()
 	v.listMetricsAndRoutes()
 	return v.seen
 }
@@ -84,11 +86,11 @@ func (v *visitor) message(text, wantType string) document {
 	return response
 }
 
-func (v *visitor) useLeasesAndPolicies(r released.Release) {
+func (v *visitor) useLeasesAndPolicies() {
 	const db = semaphores + "db"
 	v.message("", "welcome")
-	v.rest(201, "PUT /v1/policies/gold", guest(r, "c/gold.wasm"))
-	v.rest(200, "PUT /v1/policies/gold?dry_run=true", guest(r, "c/gold.wasm"))
+	v.rest(201, "PUT /v1/policies/gold", guest(released.Last, "c/gold.wasm"))
+	v.rest(200, "PUT /v1/policies/gold?dry_run=true", guest(released.Last, "c/gold.wasm"))
 	v.rest(422, "PUT /v1/policies/bad", "\x00asm")
 	v.rest(200, "POST /v1/policies/gold/evaluate", "requested=2")
 	v.rest(201, "PUT "+db, `{"limit":3,"policy":{"name":"gold","timeout":"500ms","on_fault":"unavailable"}}`)
@@ -116,12 +118,11 @@ func (v *visitor) useLeasesAndPolicies(r released.Release) {
 		v.message(fmt.Sprintf(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic), "state")
 		v.message(fmt.Sprintf(`{"type":"unwatch","ref":"unwatch","topic":%q}`, topic), "unwatched")
 	}
-	if r.Since(released.V05) {
-		v.rest(200, "GET /v1/why", "")
-		v.rest(200, "GET /v1/policies/gold/decisions", "")
-		v.message(acquire+`"ref":"call","wait":"1h","call":"f3k9x2","attempt":2}`, "waiting")
-		v.message(`{"type":"cancel","ref":"cancel call","of":"call","call":"f3k9x2"}`, "cancelled")
-	}
+	v.rest(200, "GET /v1/why", "")
+	v.rest(200, "GET /v1/policies/gold/decisions", "")
+	v.message(acquire+`"ref":"call","wait":"1h","call":"f3k9x2","attempt":2}`, "waiting")
+	v.message(`{"type":"cancel","ref":"cancel call","of":"call","call":"f3k9x2"}`, "cancelled")
+
 	v.message(`{"type":"cancel","ref":"cancel","of":"waiter"}`, "cancelled")
 	v.message(`{"type":"ping","ref":"ping"}`, "pong")
 	v.seen["break"] = v.expect(200, "DELETE "+db+"/leases/"+held.text("id"), "")
@@ -132,76 +133,62 @@ func (v *visitor) useLeasesAndPolicies(r released.Release) {
 	v.rest(410, "POST "+db+"/renew", "lease="+lease.text("lease"))
 }
 
-func (v *visitor) useAdditionsUpToFormat6(r released.Release) {
-	if r.Since(released.V03) {
-		populateLimits(v.server, v.seen)
-		const llm = semaphores + "llm-held"
-		v.rest(423, "POST "+llm+"/acquire", "wait=0&cost.tokens=99")
-		v.rest(422, "POST "+llm+"/acquire", "cost.tokens=101")
-		for _, path := range []string{"/v1/templates", "/v1/upgrade", llm, llm + "/leases", llm + "/history"} {
-			v.rest(200, "GET "+path, "")
-		}
-		v.seen["revoke"] = v.expect(200, "POST "+llm+"/leases/"+v.seen["charged"].text("id")+"/revoke", "")
+func (v *visitor) useBudgetsAndTrials() {
+	populateLimits(v.server, v.seen)
+	const llm = semaphores + "llm-held"
+	v.rest(423, "POST "+llm+"/acquire", "wait=0&cost.tokens=99")
+	v.rest(422, "POST "+llm+"/acquire", "cost.tokens=101")
+	for _, path := range []string{"/v1/templates", "/v1/upgrade", llm, llm + "/leases", llm + "/history"} {
+		v.rest(200, "GET "+path, "")
 	}
-	if r.Since(released.V04) {
-		populateQuotas(v.server, v.seen)
-		const metered = semaphores + "metered"
-		v.rest(429, "POST "+metered+"/consume", "cost.tokens=99&attr.tenant=acme")
-		v.message(`{"type":"consume","ref":"consume","semaphore":"metered","cost":{"tokens":1}}`, "consumed")
-		v.rest(200, "GET "+metered, "")
-		v.rest(200, "POST "+metered+"/refill", "")
-	}
-	if r.Since(released.V05) {
-		populatePauses(v.server, v.seen)
-		v.rest(200, "GET /v1/semaphores?brief=true", "")
-	}
-	if r.Since(released.V06) {
-		populateObserving(v.server, v.seen)
-		v.message(exclusiveAcquire("first"), "granted")
-		v.message(exclusiveAcquire("second"), "refused")
-		for _, path := range []string{
-			semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5",
-		} {
-			v.rest(200, "GET "+path, "")
-		}
+	v.seen["revoke"] = v.expect(200, "POST "+llm+"/leases/"+v.seen["charged"].text("id")+"/revoke", "")
+
+	populateQuotas(v.server, v.seen)
+	const metered = semaphores + "metered"
+	v.rest(429, "POST "+metered+"/consume", "cost.tokens=99&attr.tenant=acme")
+	v.message(`{"type":"consume","ref":"consume","semaphore":"metered","cost":{"tokens":1}}`, "consumed")
+	v.rest(200, "GET "+metered, "")
+	v.rest(200, "POST "+metered+"/refill", "")
+
+	populatePauses(v.server, v.seen)
+	v.rest(200, "GET /v1/semaphores?brief=true", "")
+
+	populateObserving(v.server, v.seen)
+	v.message(exclusiveAcquire("first"), "granted")
+	v.message(exclusiveAcquire("second"), "refused")
+	for _, path := range []string{
+		semaphores + "observed", semaphores + "observed/leases", "/v1/templates/trial-*", "/v1/overview?trouble=5",
+	} {
+		v.rest(200, "GET "+path, "")
 	}
 }
 
-func (v *visitor) useLaterAdditions(r released.Release) {
-	if r.Since(released.V07) {
-		v.rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
-	}
-	if r.Since(released.V08) {
-		v.expect(201, "PUT /v1/templates/paid%2F*", `{"budgets":{"calls":{"rate":"100/8760h"}}}`)
-		v.expect(200, "POST "+semaphores+"paid%2Facme/consume", "cost.calls=75")
-		v.rest(200, "GET /v1/templates/paid%2F*/balances", "")
-		v.rest(200, "GET /v1/overview?include_waiting=true", "")
-	}
-	if r.Since(released.V10) {
-		v.rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
-	}
-	if r.Since(released.V11) {
-		populateTopUps(v.server, v.seen)
-		v.rest(200, "GET "+semaphores+"topped-up", "")
-		v.rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
-	}
-	if r.Since(released.V12) {
-		populateKeyAndFreeze(v.server, v.seen)
-		v.rest(200, "POST /v1/templates/frozen-*/resume-all", "")
-	}
-	if r.Since(released.V16) {
-		populateList(v.server, v.seen)
-		v.expect(201, "PUT "+semaphores+"polled", `{"limit":1,"paused":true}`)
-		v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m&ttl=1h")
-	}
-	if r.Since(released.V20) {
-		populateNamedRate(v.server, v.seen)
-		v.rest(200, "GET "+semaphores+"named-rate", "")
-	}
-	if r.Since(released.V21) {
-		populateUndeclared(v.server, v.seen)
-		v.rest(200, "GET "+semaphores+"undeclared", "")
-	}
+func (v *visitor) useOperatorsCalls() {
+	v.rest(200, "GET "+semaphores+"metered/balances?share=acme", "")
+
+	v.expect(201, "PUT /v1/templates/paid%2F*", `{"budgets":{"calls":{"rate":"100/8760h"}}}`)
+	v.expect(200, "POST "+semaphores+"paid%2Facme/consume", "cost.calls=75")
+	v.rest(200, "GET /v1/templates/paid%2F*/balances", "")
+	v.rest(200, "GET /v1/overview?include_waiting=true", "")
+
+	v.rest(200, "GET /v1/policies/gold/decisions?denials=true", "")
+
+	populateTopUps(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"topped-up", "")
+	v.rest(404, "POST "+semaphores+"topped-up/waiters/0000000000000000/promote", "")
+
+	populateKeyAndFreeze(v.server, v.seen)
+	v.rest(200, "POST /v1/templates/frozen-*/resume-all", "")
+
+	populateList(v.server, v.seen)
+	v.expect(201, "PUT "+semaphores+"polled", `{"limit":1,"paused":true}`)
+	v.rest(423, "POST "+semaphores+"polled/acquire", "wait=0&key=poller&stay=1m&ttl=1h")
+
+	populateNamedRate(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"named-rate", "")
+
+	populateUndeclared(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"undeclared", "")
 }
 
 func (v *visitor) listMetricsAndRoutes() {
@@ -242,25 +229,23 @@ func (a answers) shape() map[string]string {
 	return fields
 }
 
-// Only release 0.1 has exceptions. They are in a file, and on the upgrade page.
-func TestAnswersMessagesAndMetricsHaveAllThatAReleaseHad(t *testing.T) {
-	eachRelease(t, releases, func(t *testing.T, r released.Release) {
-		var exceptions []*regexp.Regexp
-		for line := range strings.Lines(readFile("testdata/0.1-exceptions.txt")) {
-			line = strings.TrimSpace(line)
-			if r == released.V01 && line != "" && line[0] != '#' {
-				exceptions = append(exceptions, regexp.MustCompile(line))
-			}
+// removedFile lists what the last release answered and this one does not.
+const removedFile = "testdata/removed.txt"
+
+func TestAnswersMessagesAndMetricsHaveAllThatTheLastReleaseHad(t *testing.T) {
+	t.Parallel()
+	was := tour(start(t, released.Last.NeedProgram(t), "--data=:memory:")).shape()
+	is := tour(start(t, current, "--data=:memory:")).shape()
+
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(was)), func(field string) bool { return was[field] == is[field] })
+	for line := range strings.Lines(readFile(removedFile)) {
+		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+			changed = slices.DeleteFunc(changed, regexp.MustCompile(line).MatchString)
 		}
-		was := tour(start(t, r.NeedProgram(t), "--data=:memory:"), r).shape()
-		is := tour(start(t, current, "--data=:memory:"), r).shape()
-		for _, field := range slices.Sorted(maps.Keys(was)) {
-			matchesField := func(e *regexp.Regexp) bool { return e.MatchString(field) }
-			if was[field] != is[field] && !slices.ContainsFunc(exceptions, matchesField) {
-				t.Errorf("%s: %s was %s, is %q", r, field, was[field], is[field])
-			}
-		}
-	})
+	}
+	for _, field := range changed {
+		t.Errorf("%s was %s, is %q, and %s does not list it", field, was[field], is[field], removedFile)
+	}
 }
 
 var (
@@ -268,76 +253,65 @@ var (
 	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) +[A-Z0-9]`)
 )
 
-// The test walks through the help texts of a release. It gives each of today's commands all flags that the command had,
-// with sample values. --help makes the command parse them and do nothing.
-func TestEveryCommandAndFlagOfAReleaseIsAccepted(t *testing.T) {
+// The test walks through the help texts of the last release. It gives each of today's commands all flags that the command
+// had, with sample values. --help makes the command parse them and do nothing.
+func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
+	t.Parallel()
 	samples := map[string]string{ // by type, or by flag
 		"": "true", " duration": "1s", " int": "1", " time": "1h", " BUDGET": "a=1", " SHARE": "a=1", " TENANT": "a=1",
-		"--wasm-engine": "interpreter", "--budget": "a=1/1s", "--rate": "1/1s", "--time": "2026-01-01T00:00:00Z",
+		"--budget": "a=1/1s", "--rate": "1/1s", "--time": "2026-01-01T00:00:00Z",
 		"--quota": "b=1/day", "--share-budget": "*:a=1/1s", "--share-quota": "*:b=1/day",
 	}
-	eachRelease(t, releases, func(t *testing.T, r released.Release) {
-		program := r.NeedProgram(t)
-		commands := [][]string{nil}
-		for i := 0; i < len(commands); i++ {
-			args := append(slices.Clone(commands[i]), "--help")
-			help := run(t, 0, program, args...)
-			for _, m := range helpCommand.FindAllStringSubmatch(help, -1) {
-				if !slices.Contains([]string{"permitd", "help", "completion", "readmit"}, m[1]) {
-					commands = append(commands, append(slices.Clone(commands[i]), m[1]))
-				}
-			}
-			for _, m := range helpFlag.FindAllStringSubmatch(help, -1) {
-				short, long, valueType := m[1], m[2], m[3]
-				sample, typed := samples[valueType]
-				if !typed {
-					sample = "1"
-				}
-				sample = cmp.Or(samples[long], sample)
-				for name := range strings.FieldsSeq(short + " " + long) {
-					args = append(args, name+"="+sample)
-				}
-			}
-			var out strings.Builder
-			code := command.Run(t.Context(), args, nil, &out, &out)
-			usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " ")
-			if code != 0 || !strings.Contains(out.String(), usage) {
-				t.Errorf("%q: exit code %d, want 0 and%s in\n%s", args, code, usage, &out)
+	program := released.Last.NeedProgram(t)
+	commands := [][]string{nil}
+	for i := 0; i < len(commands); i++ {
+		args := append(slices.Clone(commands[i]), "--help")
+		help := run(t, 0, program, args...)
+		for _, m := range helpCommand.FindAllStringSubmatch(help, -1) {
+			if !slices.Contains([]string{"permitd", "help", "completion"}, m[1]) {
+				commands = append(commands, append(slices.Clone(commands[i]), m[1]))
 			}
 		}
-		if len(commands) < 10 {
-			t.Errorf("%s: found only the commands %q, want at least 10", r, commands)
+		for _, m := range helpFlag.FindAllStringSubmatch(help, -1) {
+			short, long, valueType := m[1], m[2], m[3]
+			sample, typed := samples[valueType]
+			if !typed {
+				sample = "1"
+			}
+			sample = cmp.Or(samples[long], sample)
+			for name := range strings.FieldsSeq(short + " " + long) {
+				args = append(args, name+"="+sample)
+			}
 		}
-	})
-}
-
-func TestReleasedPolicyModulesDecideAsBefore(t *testing.T) {
-	eachRelease(t, releases, func(t *testing.T, r released.Release) {
-		for _, language := range []string{"c", "rust", "assemblyscript"} {
-			module := filepath.Join(must(r.Source()), "policies/guests", language, "gold.wasm")
-			decision := run(t, 0, current, "policy", "eval", module, "-n3", "--wasm-engine=interpreter", "--json")
-			flatten(decision).has(t, "weight=6", "ttl_ms=5000")
+		var out strings.Builder
+		code := command.Run(t.Context(), args, nil, &out, &out)
+		usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " ")
+		if code != 0 || !strings.Contains(out.String(), usage) {
+			t.Errorf("%q: exit code %d, want 0 and%s in\n%s", args, code, usage, &out)
 		}
-	})
-}
-
-// 5a33b60 is the commit of release 0.1.
-func TestFlagsAndVariablesOf5a33b60TakeEffect(t *testing.T) {
-	released.Need(t)
-	t.Setenv("PERMITD_METRICS_SEMAPHORES", "1")
-	t.Setenv("PERMITD_NODE_TIMEOUT", "2s")
-	s := start(t, current, "--data=:memory:", "--wasm-engine=interpreter", "--max-requests=50", "--max-connections=50")
-	s.expect(201, "PUT "+semaphores+"a", "limit=1")
-	s.expect(201, "PUT "+semaphores+"b", "limit=7")
-	_, metrics := s.request("GET /metrics", "")
-	if !strings.Contains(metrics, `permitd_semaphore_limit{semaphore="_other"} 7`) {
-		t.Error("PERMITD_METRICS_SEMAPHORES is ignored")
 	}
-	first := s.expect(201, "PUT /v1/policies/gold", guest(released.V01, "c/gold.wasm")).text("sha256")
-	s.expect(200, "PUT /v1/policies/gold", guest(released.V01, "rust/gold.wasm"))
-	run(t, 0, current, "policy", "put", "gold", "--sha256", first, "--url", s.url)
-	s.expect(200, "GET /v1/policies/gold", "").has(t, "sha256="+first)
-	run(t, 0, current, "health", s.url)
-	run(t, 0, current, "--version")
-	run(t, 78, current, "--data=:memory:", "--listen=127.0.0.1:0", "--max-requests=-1")
+	if len(commands) < 10 {
+		t.Errorf("found only the commands %q, want at least 10", commands)
+	}
+}
+
+func TestTheLastReleasesPolicyModulesDecideAsBefore(t *testing.T) {
+	t.Parallel()
+	source := released.Last.NeedSource(t)
+	for _, language := range []string{"c", "rust", "assemblyscript"} {
+		module := filepath.Join(source, "policies/guests", language, "gold.wasm")
+		flatten(run(t, 0, current, "policy", "eval", module, "-n3", "--json")).has(t, "weight=6", "ttl_ms=5000")
+	}
+}
+
+// A dry run with a read token runs the server's built-in modules in the command, so they must not change.
+func TestTheBuiltinModulesAreThoseOfTheLastRelease(t *testing.T) {
+	t.Parallel()
+	last := released.Last.NeedProgram(t)
+	for _, name := range []string{"builtin:hours", "builtin:shares", "builtin:size", "builtin:weights"} {
+		out := run(t, 0, last, "policy", "check", name, "--json")
+		if want := fmt.Sprintf("%x", sha256.Sum256(policies.BuiltinModule(name))); !strings.Contains(out, want) {
+			t.Errorf("%s: the last release has %s, want the SHA-256 %s", name, out, want)
+		}
+	}
 }

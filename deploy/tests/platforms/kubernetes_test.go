@@ -30,7 +30,6 @@ const (
 // A real API server validates and stores the objects. No controller runs, and so no pod.
 func TestKubernetesTakesTheManifests(t *testing.T) {
 	testenv.Need(t, "etcd", "kube-apiserver", "kubectl")
-	released.Need(t)
 	config := startAPIServer(t)
 
 	t.Run("a new installation leaves the user's Redis alone", func(t *testing.T) {
@@ -45,16 +44,16 @@ func TestKubernetesTakesTheManifests(t *testing.T) {
 		})
 	}
 
-	for _, release := range []released.Release{released.V02, released.V03, released.V04, released.V05} {
+	for _, release := range []released.Release{released.Format2, released.Format5} {
 		t.Run("the overlay upgrades "+release.String()+" in place", func(t *testing.T) {
 			testOverlay(t, installWithOldNames(t, config, release))
 		})
 	}
 	t.Run("the new names start no server over an old installation", func(t *testing.T) {
-		testNewNamesAreRefused(installWithOldNames(t, config, released.V05))
+		testNewNamesAreRefused(installWithOldNames(t, config, released.Format5))
 	})
 	t.Run("nor do they by force", func(t *testing.T) {
-		testForcedNewNames(t, installWithOldNames(t, config, released.V05))
+		testForcedNewNames(t, installWithOldNames(t, config, released.Format5))
 	})
 }
 
@@ -77,10 +76,7 @@ func testNewInstallation(t *testing.T, config string) {
 }
 
 func testUpgradeOfLastRelease(t *testing.T, config, path, redis string) {
-	source, err := released.Last.Source()
-	if err != nil {
-		t.Fatal(err)
-	}
+	source := released.Last.NeedSource(t)
 	n := newNamespace(t, config)
 	n.must("apply", "-k", filepath.Join(source, path))
 	before := n.objects()
@@ -89,10 +85,9 @@ func testUpgradeOfLastRelease(t *testing.T, config, path, redis string) {
 	n.checkThatNoneWasReplaced(before)
 }
 
-// installWithOldNames applies the files of a release up to 0.5, whose Redis is named redis instead of permitd-redis.
+// installWithOldNames applies the files of a release with format 5 or older, which name Redis redis, not permitd-redis.
 func installWithOldNames(t *testing.T, config string, release released.Release) *namespace {
-	source, err := release.Source()
-	testenv.NoError(t, err)
+	source := release.NeedSource(t)
 	n := newNamespace(t, config)
 	n.must("apply", "-f", filepath.Join(source, "deploy/kubernetes"))
 	return n

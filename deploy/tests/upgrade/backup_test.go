@@ -47,37 +47,27 @@ func TestABackupOfEitherStoreIsRestoredOnTheOther(t *testing.T) {
 	expect(t, exitConfig, "damaged", "restore", file, "--data", dir)
 }
 
-// Server a leads with an old release, and b follows with this one. Then b leads and makes a backup, which the old
+// Server a leads with the last release, and b follows with this one. Then b leads and makes a backup, which the last
 // release must be able to serve.
 func TestABackupDuringAnUpgradeCanStillBeRolledBack(t *testing.T) {
 	t.Parallel()
-	released.Need(t)
-	for _, release := range released.All[1:] {
-		if !release.IsBuilt() {
-			continue
-		}
-		old := release.NeedProgram(t)
-		a := newServer(t)
-		b := newServer(t)
-		nodes := startRedis(t, 2)
-		file := filepath.Join(t.TempDir(), "backup")
-		a.restart(old, "--redis", nodes[0].Addr)
-		b.restart(current, "--redis", nodes[0].Addr)
-		held := grant(t, connect(t, a.URL), "db")
-		if release.Since(released.V04) {
-			expect(t, 0, "saved", "backup", filepath.Join(t.TempDir(), "from-old"), "--url", b.URL)
-		} else {
-			expect(t, exitUsage, "an older release", "backup", file, "--url", b.URL)
-		}
+	last := released.Last.NeedProgram(t)
+	a := newServer(t)
+	b := newServer(t)
+	nodes := startRedis(t, 2)
+	file := filepath.Join(t.TempDir(), "backup")
+	a.restart(last, "--redis", nodes[0].Addr)
+	b.restart(current, "--redis", nodes[0].Addr)
+	held := grant(t, connect(t, a.URL), "db")
+	expect(t, 0, "saved", "backup", filepath.Join(t.TempDir(), "from-last"), "--url", b.URL)
 
-		a.stop()
-		awaitOK(t, "/leader", b)
-		a.restart(current, "--redis", nodes[0].Addr)
-		expect(t, 0, "saved", "backup", file, "--url", a.URL)
-		expect(t, 0, "restored", "restore", file, "--redis", nodes[1].Addr, "--yes")
-		a.restart(old, "--redis", nodes[1].Addr)
-		a.assertHolds(held)
-	}
+	a.stop()
+	awaitOK(t, "/leader", b)
+	a.restart(current, "--redis", nodes[0].Addr)
+	expect(t, 0, "saved", "backup", file, "--url", a.URL)
+	expect(t, 0, "restored", "restore", file, "--redis", nodes[1].Addr, "--yes")
+	a.restart(last, "--redis", nodes[1].Addr)
+	a.assertHolds(held)
 }
 
 // Each new node starts from the dump.rdb of an old one. Without a file, restore takes the data that the nodes have.

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/deploy/internal/launch"
-	"github.com/permitd/permitd/deploy/internal/released"
 	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
@@ -28,18 +27,6 @@ var current string
 func TestMain(m *testing.M) {
 	current = launch.ActAsPermitd()
 	m.Run()
-}
-
-// fromEachOlderFormat runs a test for each release with an older storage format that can share a cluster with this one.
-func fromEachOlderFormat(t *testing.T, test func(t *testing.T, previous string, format int)) {
-	t.Parallel()
-	byFormat := map[int]released.Release{2: released.V02, 3: released.V03, 4: released.V04, 5: released.V05}
-	for format, release := range byFormat {
-		t.Run(release.String(), func(t *testing.T) {
-			t.Parallel()
-			test(t, release.NeedProgram(t), format)
-		})
-	}
 }
 
 // These are the exit codes of permitd that the tests expect.
