@@ -30,7 +30,6 @@ func (l *leader) raiseFences() (term int64) {
 // load takes over the state with which the reign began.
 func (l *leader) load() error {
 	term := l.raiseFences()
-	l.state.SetFormat(l.reign.Format())
 	if err := l.state.Load(l.reign.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {
 		// This is a second guard, because package quorum has already checked the records.
 		return fmt.Errorf("%w (%w): run `permitd restore`, with a backup if you have one", quorum.ErrDamaged, err)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Package budget counts the tokens. This file decides which budgets apply to whom.
@@ -56,9 +55,9 @@ func (s *State) rulesOfKey(key string) budget.Rules {
 }
 
 // rules returns the budgets together with the loss of data that has emptied them, if any. lossDate is the Unix time of
-// that loss, as the semaphore or template has it. It is 0 after an operator's refill, and in storage formats before 4.
+// that loss, as the semaphore or template has it. It is 0 if there was none, and after an operator's refill.
 func (s *State) rules(budgets map[string]Budget, lossDate int64) budget.Rules {
-	if lossDate == 0 && s.format >= storage.FormatLossDates {
+	if lossDate == 0 {
 		return budget.Rules{Budgets: budgets}
 	}
 	return budget.Rules{Budgets: budgets, Loss: budget.Loss{At: s.ledger.Emptied, Date: lossDate}}

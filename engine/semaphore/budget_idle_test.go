@@ -330,22 +330,6 @@ func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 	w.checkBalance(client{semaphores: []string{"0"}}, 40)
 }
 
-// Format 3 cannot unload a name that has spent tokens. So a, b and c use up the three names that may be created.
-func TestFormat3StoresNoBalancesAndNoSupersededRequests(t *testing.T) {
-	t.Parallel()
-	w := newScriptRunner()
-	w.do(t, "format 3", "template * limit=1 rate=1/24h", "a: acquire a", "b: acquire b", "c: acquire c", "after 2h")
-	// The request new supersedes (replaces) the waiter old, as both are in the group g. Later formats would store that.
-	got := w.do(t, "d: acquire d",
-		"old: acquire a wait=1h supersede=g key=old", "new: acquire a wait=1h supersede=g")
-	if !strings.HasPrefix(got, "d < too_many_semaphores") {
-		t.Errorf("the callers got %q, want too_many_semaphores for d first", got)
-	}
-	if w.records[leasePrefix+"old"]+w.records[budget.RecordPrefix+"a"] != "" {
-		t.Errorf("the records are %q, want none for the request old or the balance of a", w.records)
-	}
-}
-
 func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()

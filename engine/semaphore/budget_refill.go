@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // When the nodes lose data, nobody knows how much of a budget was spent. So EmptyBudgets assumes that all of it was,
@@ -34,10 +33,9 @@ func (s *State) EmptyBudgets() {
 	s.servePending()
 }
 
-// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise, or if the
-// storage format cannot store that time, it returns 0.
+// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise it returns 0.
 func (s *State) recentLoss() int64 {
-	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept || s.format < storage.FormatLossDates {
+	if s.ledger.Emptied == 0 || s.now >= s.ledger.Emptied+budget.LossKept {
 		return 0
 	}
 	nowUnix, _ := s.ledger.Date(s.now)

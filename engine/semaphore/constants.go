@@ -54,7 +54,7 @@ const (
 	// EndedKept is how long the state remembers how a lease ended.
 	EndedKept = tombstone.Kept
 	// EndedMax is how many ended leases are remembered in full. Older ones leave only a tombstone, which has hashes and
-	// the cause of the end. In storage format 2 they leave nothing.
+	// the cause of the end.
 	EndedMax = 100_000
 	// UnusedKept is how long a semaphore that was created on use outlives its last use.
 	UnusedKept = time.Hour

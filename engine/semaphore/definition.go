@@ -30,14 +30,11 @@ func (s *State) Put(
 	}
 	d = d.WithDefaults()
 	sem, added := s.findOrPreview(name) // added is false for an unused name of a template.
-	if err := s.checkStorable(&d); err != nil {
-		return Semaphore{}, false, err
-	}
 	if sem == nil {
 		if err := c.check("semaphore", name, 0); err != nil {
 			return Semaphore{}, false, err
 		}
-		d.Pause = s.pauseDetails(&d, &Definition{}, at, by)
+		d.Pause = pauseDetails(&d, &Definition{}, at, by)
 		sem = s.newSemaphore(name, d)
 		if err := s.memory.CheckMemory(by, s.footprint(sem)); err != nil {
 			return Semaphore{}, false, err
@@ -51,7 +48,7 @@ func (s *State) Put(
 	}
 
 	sem.usedAt = s.now
-	d.Pause = s.pauseDetails(&d, &sem.def, at, by)
+	d.Pause = pauseDetails(&d, &sem.def, at, by)
 	same := sem.declared && definition.Equal(sem.def, &d)
 	if same && sem.changedBy == by {
 		// This may be a retry of the Put that made the present revision, which must not fail its condition. A retry is
@@ -95,12 +92,6 @@ func (s *State) Put(
 	s.redefine(sem, d)
 	s.Expire(now)
 	return s.describeInDetail(sem), created, nil
-}
-
-// checkStorable returns ErrUpgradeRequired if d needs a newer storage format than the cluster has. An older server that
-// became the leader would drop a part of d, or fail to run it.
-func (s *State) checkStorable(d *Definition) error {
-	return s.needsFormat(definition.FormatOf(d))
 }
 
 // redefine gives a semaphore the definition d while it has holders and waiters. It rejects the waiters that d can never

@@ -93,7 +93,7 @@ func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	}
 	user := a.Holder.Principal
 	countsAlready := user == sem.creator && sem.def.HasBudgets() // The user gets no further name with a rate.
-	return s.checkStorable(&d) == nil && (countsAlready || s.admitRate(a) == nil)
+	return countsAlready || s.admitRate(a) == nil
 }
 
 // offerToWaiters lets the last waiter that names a rate adopt sem, which has just become ownerless. Without that, a
@@ -161,10 +161,7 @@ func (s *State) adopt(sem *semaphore, d Definition, by *Holder) {
 func (s *State) previewEnforcedTrial(trial *semaphore, a *Acquire) (*semaphore, *Error) {
 	// Callers that name no TTL rely on the one that they have had so far.
 	d := Definition{Limit: a.ownDefinition().Limit, TTL: trial.def.TTL, TTLMax: trial.def.TTLMax}
-	sem, err := s.preview(trial.name, a.withRate(d))
-	if err != nil {
-		return nil, err
-	}
+	sem := s.newSemaphore(trial.name, a.withRate(d))
 	sem.orphaned = true
 	return sem, nil
 }

@@ -111,7 +111,7 @@ func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 			return nil, err
 		}
 	}
-	return s.preview(sem.name, d)
+	return s.newSemaphore(sem.name, d), nil
 }
 
 // rateMismatch returns the error for a user who names another rate than that of sem, and is not its creator.

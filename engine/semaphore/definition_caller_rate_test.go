@@ -410,14 +410,9 @@ func TestWhoeverEndsATrialWithARateIsTheCreator(t *testing.T) {
 	w.expectKind("bob's rate", w.consumeAt("t/1", "bob", 7), ErrLimitMismatch)
 }
 
-func TestARateInARequestIsAPlainRateThatTheClusterCanStore(t *testing.T) {
+func TestARateInARequestIsAPlainRate(t *testing.T) {
 	w := newWorkload(t)
 	for _, b := range []Budget{{}, {Amount: 5, Window: "day"}, {Amount: 5, Per: time.Hour, DebtMax: 9}} {
 		w.expectKind(fmt.Sprintf("%+v", b), w.consumeAt("api", "anna", 0, func(a *Acquire) { a.Rate = &b }), ErrInvalid)
 	}
-	w.state.SetFormat(2)
-	lease := func(a *Acquire) { a.Consume = false }
-	w.expectKind("a new name in format 2", w.consumeAt("api", "anna", 5, lease), ErrUpgradeRequired)
-	w.expectKind("a lock in format 2", w.consumeAt("api", "anna", 0, lease, withLimit), nil)
-	w.expectKind("its rate in format 2", w.consumeAt("api", "anna", 5, lease), ErrUpgradeRequired)
 }

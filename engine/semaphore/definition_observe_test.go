@@ -1,7 +1,6 @@
 package semaphore
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -168,16 +167,6 @@ func TestATemplateCountsItsNamesTogetherAlsoWhenTheyAreIdle(t *testing.T) {
 	w.do(t, "template t/* rate=2/1m")
 	if got := w.Templates()[0].Observed; got != nil {
 		t.Errorf("an enforced template has observed %+v, want nothing", got)
-	}
-}
-
-func TestObservingNeedsFormat6(t *testing.T) {
-	s, d := New(1), Definition{Limit: 1, ObserveOnly: true}
-	s.SetFormat(5)
-	_, _, err := s.Put(0, time.Time{}, "db", d, Condition{}, "")
-	_, _, ofTemplate := s.PutTemplate(0, time.Time{}, "db/*", d, Condition{}, "")
-	if !errors.Is(err, ErrUpgradeRequired) || !errors.Is(ofTemplate, ErrUpgradeRequired) {
-		t.Errorf("got %v for a semaphore and %v for a template, want ErrUpgradeRequired for both", err, ofTemplate)
 	}
 }
 

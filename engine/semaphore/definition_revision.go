@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"strconv"
-
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // A definition that is created again must not reuse a revision of the deleted one, or a stale Condition would hold for
@@ -13,7 +11,7 @@ import (
 // hashed into revisionSlots slots, each with the highest revision that was deleted. A collision only makes a new
 // definition begin with a higher revision.
 const (
-	// revisionPrefix is followed by the number of the slot. It is stored from format 5.
+	// revisionPrefix is followed by the number of the slot.
 	revisionPrefix = "r/"
 	// revisionSlots is part of the storage format.
 	revisionSlots = 4096
@@ -33,9 +31,7 @@ func (s *State) retireRev(name string, rev int64) {
 		return
 	}
 	s.deletedRevs[slot] = rev
-	if s.format >= storage.FormatDeletedRevisions {
-		s.changes.set(revisionPrefix+slot, strconv.FormatInt(rev, 10))
-	}
+	s.changes.set(revisionPrefix+slot, strconv.FormatInt(rev, 10))
 }
 
 func (s *State) restoreRev(slot, value string) (err error) {

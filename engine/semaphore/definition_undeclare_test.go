@@ -44,21 +44,6 @@ func TestUndeclareRecordsItsOperatorAndOnlyThatOperatorMayRetryIt(t *testing.T) 
 	}
 }
 
-// A leader of storage format 2 could not take the rate over.
-func TestAWaiterAdoptsNoRateThatTheClusterCannotStore(t *testing.T) {
-	w := newWorkload(t)
-	w.state.SetFormat(2)
-	w.mustDeclare("db", Definition{Limit: 1})
-	w.consumeAt("db", "anna", 0, asLease)
-	w.consumeAt("db", "anna", 5, asLease, withLimit, func(a *Acquire) { a.Wait = time.Minute })
-
-	sem := w.mustUndeclare("db")
-
-	if sem.Status.Waiting != 1 || sem.Definition.HasBudgets() {
-		t.Errorf("got %d waiters and the budgets %+v, want 1 and none", sem.Status.Waiting, sem.Definition.Limits)
-	}
-}
-
 func TestAWaiterAdoptsEvenIfItsClientIsAway(t *testing.T) {
 	w := newWorkload(t)
 	w.mustDeclare("db", Definition{Limit: 1})

@@ -32,7 +32,7 @@ var (
 	ErrRevoked         = &Error{Kind: "lease_revoked"}
 	ErrCost            = &Error{Kind: "cost_exceeds_burst"}
 	ErrUnknownTemplate = &Error{Kind: "unknown_template"}
-	// ErrUpgradeRequired means that a feature needs a newer storage format than the cluster has. See State.SetFormat.
+	// ErrUpgradeRequired means that the leader, or the storage format that it serves in, is too old for a request.
 	ErrUpgradeRequired = &Error{Kind: "upgrade_required"}
 )
 

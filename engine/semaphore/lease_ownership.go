@@ -1,10 +1,6 @@
 package semaphore
 
-import (
-	"slices"
-
-	"github.com/permitd/permitd/engine/internal/storage"
-)
+import "slices"
 
 // Calls that share a key also share the lease and its lease string, so the string does not show which call holds the
 // lease. A call is displaced when another call takes its request over, by an acquire or by an attach.
@@ -25,7 +21,7 @@ import (
 const displacedMax = 4
 
 // AttachOfCall is a Ref.Attach that names the attachment which the attempt Ref.Call has made. It is for a server that
-// has no answer to that attach, and so lacks the count. A leader before release 0.22 finds no such attachment.
+// has no answer to that attach, and so lacks the count.
 const AttachOfCall = -1
 
 // remember adds id to a list of the last displacedMax IDs, unless id is empty or in the list.
@@ -41,9 +37,7 @@ func remember(ids []string, id string) []string {
 // of the same call. Call displace before r changes.
 func (s *State) displace(r *request, c Call) {
 	r.formerAcquireIDs = remember(r.formerAcquireIDs, r.latestAcquireID)
-	// A follower before release 0.5 passes on no Call, so a message without one may come from the call that has r.
-	mayBeSameCall := c.ID == r.call.ID || (c.ID == "" && s.format < storage.FormatCalls)
-	if !mayBeSameCall && !r.isBetweenCalls() {
+	if c.ID != r.call.ID && !r.isBetweenCalls() {
 		r.displacedCalls = remember(r.displacedCalls, r.call.ID)
 	}
 }

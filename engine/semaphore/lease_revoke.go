@@ -3,8 +3,6 @@ package semaphore
 import (
 	"strings"
 	"time"
-
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // graceMax is how long a client goes on trusting a lease without a TTL after it has lost its connection. Such a client
@@ -20,13 +18,10 @@ const graceMax = 10 * time.Minute
 // gets ErrRevoked, and so do retries for a minute (EndedKept). An uncollected lease is broken, since it has no holder
 // who would have to stop first.
 //
-// Revoke returns the same errors as Release, and ErrUpgradeRequired.
+// Revoke returns the same errors as Release.
 func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseInfo, error) {
 	s.Expire(now)
 	defer s.servePending()
-	if err := s.needsFormat(storage.FormatRevoke, "revoking"); err != nil {
-		return LeaseInfo{}, err
-	}
 	if r := s.findWaiter(semaphore, id); r != nil {
 		return s.revokeWaiter(r, reason), nil
 	}
@@ -46,14 +41,10 @@ func (s *State) Revoke(now time.Duration, semaphore, id, reason string) (LeaseIn
 // revokeWaiter removes r from the queue, and describes the lease that r had asked for.
 func (s *State) revokeWaiter(r *request, reason string) LeaseInfo {
 	l := *r.lease
-	how := endRemoved
 	l.Revoked = true
 	l.RevokeReason = reason
 	l.Waited = s.now - r.arrival
-	if s.format < storage.FormatRemovedWaiters {
-		how = EndBroken // A leader of an earlier format knows no other way to refuse a repetition with a reason.
-	}
-	s.endWaiter(r, how, reason, removedError(reason))
+	s.endWaiter(r, endRemoved, reason, removedError(reason))
 	return LeaseInfo{Lease: l, EndsIn: Never}
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/overload"
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // A template such as user/* can have a million names, of which few are in use at a time. So a semaphore leaves the
@@ -37,7 +36,7 @@ const (
 // dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be
 // so.
 func (s *State) dropIfUnused(sem *semaphore) {
-	unloadEarly := s.unloadable(sem) && s.idle.Used() > idleMany
+	unloadEarly := sem.template != "" && s.idle.Used() > idleMany
 	idleTimeout := sem.def.ExpiresIn // With 0 the semaphore is kept for ever.
 	if (unloadEarly && sem.def.HasBudgets()) || sem.hasOnlyCallersRate() {
 		idleTimeout = cmp.Or(idleTimeout, idleKept)
@@ -71,14 +70,8 @@ func (s *State) wouldLoseState(sem *semaphore) bool {
 	return sem.template == "" && (sem.def.Paused || s.firstShareBalance(sem.name) != nil)
 }
 
-// unloadable reports whether a template and a balance could make a semaphore again. Storage formats before 4 cannot
-// store a balance without its semaphore.
-func (s *State) unloadable(sem *semaphore) bool {
-	return sem.template != "" && s.format >= storage.FormatStoredBalances
-}
-
 // unload drops an idle semaphore, and leaves its balance in the ledger unless that is full. If it is not full, the
-// semaphore must be unloadable.
+// semaphore must have a template, which can make it again.
 func (s *State) unload(sem *semaphore) {
 	s.drop(sem)
 	if sem.budgets.FullAt() > s.now {
@@ -91,7 +84,7 @@ func (s *State) unload(sem *semaphore) {
 // The bytes of any semaphore move to the quota that its current definition calls for.
 func (s *State) countCreated(sem *semaphore) {
 	names, memory := s.quotasOf(sem)
-	if s.unloadable(sem) && !sem.mustStayLoaded() {
+	if sem.template != "" && !sem.mustStayLoaded() {
 		names = &s.idle
 	}
 	overload.Move(&sem.created, names)
@@ -107,14 +100,6 @@ func (s *State) quotasOf(sem *semaphore) (names, memory *Quota) {
 	return &s.created, &s.memory
 }
 
-// evictableAt returns from when on an idle semaphore of a template may be dropped.
-func (s *State) evictableAt(sem *semaphore) time.Duration {
-	if s.unloadable(sem) {
-		return s.now
-	}
-	return max(s.now, sem.budgets.FullAt())
-}
-
 // evictedBefore is the order of templates.evictable.
 func evictedBefore(a, b *semaphore) bool {
 	return a.evictAt < b.evictAt || (a.evictAt == b.evictAt && a.name < b.name)
@@ -128,9 +113,8 @@ func (s *State) offerForEviction(sem *semaphore) {
 	if sem.template == "" || sem.mustStayLoaded() {
 		return
 	}
-	if at := s.evictableAt(sem); at < sem.evictAt {
-		s.templates.evictable.Delete(sem)
-		sem.evictAt = at
+	if sem.evictAt == Never {
+		sem.evictAt = s.now
 		s.templates.evictable.Set(sem)
 	}
 }
@@ -145,10 +129,10 @@ func (s *State) evict(spared []*semaphore) bool {
 			}
 			return sem == nil
 		})
-		if sem == nil || (sem.evictAt > s.now && s.format < storage.FormatStoredBalances) {
+		if sem == nil {
 			return false
 		}
-		if sem.template != "" && !sem.mustStayLoaded() && s.evictableAt(sem) <= s.now {
+		if sem.template != "" && !sem.mustStayLoaded() {
 			s.unload(sem)
 			return true
 		}

@@ -112,7 +112,7 @@ func definitionFootprint(d *Definition) int {
 // footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the
 // definition does not count, but the semaphore's own token buckets and slots do.
 func (s *State) footprint(sem *semaphore) int {
-	if l := sem.def.LimitsOrNone(); s.storesTemplateReference(sem) {
+	if l := sem.def.LimitsOrNone(); sem.shared != nil {
 		return 2*len(sem.name) + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
 	}
 	return 2*len(sem.name) + definitionFootprint(&sem.def)

@@ -3,8 +3,6 @@ package semaphore
 import (
 	"slices"
 	"time"
-
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Queues are not stored. After a failover, each waiter asks the new leader again and says when it first arrived. Say a
@@ -24,9 +22,8 @@ import (
 // has to wait although a permit is free. a comes back, which leaves 1 missing. When c is back too, or after 4 s, grants
 // go on in the order of arrival.
 //
-// A share (tenant) is self-blocked if its own cap or budgets keep it from being served within ReturnMax. From storage
-// format 5 its long waiters are not counted, since they could not be served if they came back. Formats before 4 count
-// no long waiters. There, a semaphore that had waiters lately serves no new request for ReturnMax.
+// A share (tenant) is self-blocked if its own cap or budgets keep it from being served within ReturnMax. Its long
+// waiters are not counted, since they could not be served if they came back.
 
 const (
 	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for
@@ -103,13 +100,9 @@ func (s *State) waitersMayReturn(sem *semaphore) bool {
 	return sem.handover.hadWaiters && s.now < s.loadedAt+ReturnMax
 }
 
-// awaitsFormerWaiters reports whether r is held back for the waiters of the last leader.
-func (s *State) awaitsFormerWaiters(sem *semaphore, r *request) bool {
-	if s.awaitsResentWaiters(sem) {
-		return true
-	}
-	// Formats before 4 do not count who is back. They hold back only the requests that arrived under this leader.
-	return s.now < sem.handover.until && (s.format >= storage.FormatWaiterCounts || r.arrival >= s.loadedAt)
+// awaitsFormerWaiters reports whether the grants of sem are held back for the waiters of the last leader.
+func (s *State) awaitsFormerWaiters(sem *semaphore) bool {
+	return s.awaitsResentWaiters(sem) || s.now < sem.handover.until
 }
 
 // byArrival returns the entry of r in queue.recent, which has the waiters that are not long waiters yet. Unlike
@@ -127,7 +120,7 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 		sem.queue.pollers++
 		return
 	}
-	if r.state == statePlaceKept || s.format < storage.FormatWaiterCounts {
+	if r.state == statePlaceKept {
 		return
 	}
 	if h := &sem.handover; h.misses(r) && s.awaitable(sem, r) {
@@ -147,7 +140,7 @@ func (s *State) uncountWaiter(sem *semaphore, r *request) {
 		sem.queue.pollers--
 		return
 	}
-	if r.state == statePlaceKept || s.format < storage.FormatWaiterCounts {
+	if r.state == statePlaceKept {
 		return
 	}
 	_, recent := sem.queue.recent.Delete(r.byArrival())
@@ -186,7 +179,7 @@ func (s *State) countLong(sem *semaphore, r *request, n int) {
 
 // shareBlocks reports whether the cap or the budgets of its own share keep r from being served within ReturnMax.
 func (s *State) shareBlocks(sem *semaphore, r *request) bool {
-	if sem.shares == nil || s.format < storage.FormatSelfBlockedShares {
+	if sem.shares == nil {
 		return false
 	}
 	ready, _ := s.shareBudgetsReadyAt(sem, r)
@@ -218,7 +211,7 @@ func (s *State) setSelfBlocked(sh *share, selfBlocked bool) {
 // expectBack makes the next leader wait for r, which is about to be cancelled, if it is a long waiter that may have
 // been sent away (see Drain).
 func (s *State) expectBack(r *request) {
-	if !s.draining || s.format < storage.FormatWaiterCounts {
+	if !s.draining {
 		return
 	}
 	present := r.inQueue() && r.state != statePlaceKept && !r.polls()

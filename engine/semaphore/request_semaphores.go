@@ -59,21 +59,13 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 		if err := s.makeRoomForRate(a); err != nil {
 			return nil, err
 		}
-		return s.preview(name, a.ownDefinition())
+		return s.newSemaphore(name, a.ownDefinition()), nil
 	case sem.definedByCallers():
 		return s.revised(sem, a)
 	case s.mayAdopt(sem, a):
-		return s.preview(name, a.ownDefinition())
+		return s.newSemaphore(name, a.ownDefinition()), nil
 	}
 	return sem, nil
-}
-
-// preview returns a semaphore that is not part of the state, or an error if the cluster cannot store d.
-func (s *State) preview(name string, d Definition) (*semaphore, *Error) {
-	if err := s.checkStorable(&d); err != nil {
-		return nil, err.(*Error)
-	}
-	return s.newSemaphore(name, d), nil
 }
 
 // limitMismatch returns an error if the call names a definition that differs from the one with which an earlier request

@@ -4,7 +4,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
@@ -80,7 +79,7 @@ func (s *State) firstValidAttempt(owner, id string) uint32 {
 // voidAttemptsBefore adds a tombstone that refuses the attempts before c for EndedKept. The user is charged for its
 // memory.
 func (s *State) voidAttemptsBefore(c Call, owner, user string) {
-	if c.Attempt > 1 && s.format >= storage.FormatTombstones && c.Attempt > s.firstValidAttempt(owner, c.ID) {
+	if c.Attempt > 1 && c.Attempt > s.firstValidAttempt(owner, c.ID) {
 		hash := tombstone.Hash(callTag, owner, c.ID)
 		s.tombstones.Add(s.now, user, hash, 0 /* no key */, tombstone.Tombstone{Fingerprint: c.Attempt})
 	}

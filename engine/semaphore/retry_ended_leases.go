@@ -3,7 +3,6 @@ package semaphore
 import (
 	"slices"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
@@ -25,11 +24,11 @@ const (
 	endConsumed = "consumed"
 	// endSuperseded means that a newer request of the group came before the grant. It occurs only in records.
 	endSuperseded = "superseded"
-	// endRemoved means that the request was revoked before its grant. It occurs only in records, from format 5.
+	// endRemoved means that the request was revoked before its grant. It occurs only in records.
 	endRemoved = "removed"
 
 	// endConsumedOverLimit is endConsumed for a request over a limit that ObserveOnly does not enforce. It occurs only
-	// in records, from format 6.
+	// in records.
 	endConsumedOverLimit = "consumed over the limit"
 )
 
@@ -46,7 +45,6 @@ func (r *request) wasConsumed() bool {
 // its key, they need nothing: its caller was still waiting, so a call that is sent again must queue again. For any
 // other lease they need only a tombstone, unless:
 //
-//   - the storage format has no tombstones,
 //   - the error for a retry has a reason, for which a tombstone has no room,
 //   - the request is in a group, where it goes on superseding older requests (request_supersede.go), or
 //   - the holder may still report what it has used (budget_usage.go).
@@ -57,7 +55,7 @@ func (s *State) retire(r *request) {
 		return
 	}
 	hasReason := r.endCause == EndBroken || (r.endCause == EndExpired && r.endReason != "")
-	if s.format >= storage.FormatTombstones && !hasReason && r.group == nil && !r.awaitsUsage {
+	if !hasReason && r.group == nil && !r.awaitsUsage {
 		s.forget(r)
 		return
 	}
@@ -104,10 +102,10 @@ func (s *State) trimEnded(r *request) {
 	}
 }
 
-// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, if the storage format has them.
+// forget drops an ended lease. Before EndedKept is over it leaves a tombstone.
 func (s *State) forget(r *request) {
 	keylessConsume := r.wasConsumed() && r.key.name == ""
-	if s.format >= storage.FormatTombstones && s.canStoreEndCause(r) && s.now < r.endedAt+EndedKept && !keylessConsume {
+	if s.now < r.endedAt+EndedKept && !keylessConsume {
 		s.addTombstone(r)
 	}
 	r.state = stateForgotten

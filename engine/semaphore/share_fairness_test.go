@@ -332,7 +332,6 @@ func describeEvent(e Event) string {
 func TestSimulationOfRepeatedRequests(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
-		w.state.SetFormat(pick(random, 3, 4, 5))
 		w.define("api", Definition{
 			Limit: 1 + random.IntN(2), Limits: &Limits{Budgets: rate(1, time.Second, pick[int64](random, 2, 100))},
 		})
@@ -372,7 +371,7 @@ func TestSimulationOfRepeatedRequests(t *testing.T) {
 					want = err.(*Error).Kind
 				}
 			}
-			if w.state.format >= 4 && random.oneIn(10) {
+			if random.oneIn(10) {
 				w.failover()
 				call(builds[len(builds)-1])
 			}

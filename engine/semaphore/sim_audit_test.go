@@ -37,7 +37,6 @@ func takeAudited(t testing.TB, s *State, records map[string]string) []Event {
 func nextLeader(t testing.TB, old *State, now time.Duration, records map[string]string) *State {
 	t.Helper()
 	s := New(old.created.Limit)
-	s.SetFormat(old.format)
 	s.SetTime(now, wallClock(old, now, records))
 	if err := s.Load(now, 0, records); err != nil {
 		t.Fatal(err)

@@ -287,8 +287,6 @@ func (m *model) mayFail(r *modelRequest, err error) bool {
 	switch {
 	case errors.Is(err, ErrSuperseded):
 		return r.Supersede != ""
-	case errors.Is(err, ErrUpgradeRequired):
-		return r.Consume
 	case errors.Is(err, ErrUnknownSemaphore), errors.Is(err, ErrTooMany):
 		return m.anySemaphore(r, func(_ Want, b *book) bool { return !b.declared })
 	case errors.Is(err, ErrTooManyWaiters):

@@ -121,10 +121,6 @@ func newGenerator(t *testing.T, random dice, features map[string]bool) *generato
 			g.addOperation(o.weight, o.do)
 		}
 	}
-	// Some runs use an old storage format, in which newer features, such as quotas, fail with ErrUpgradeRequired.
-	if random.oneIn(8) {
-		g.state.SetFormat(3)
-	}
 	g.syncWallClock()
 	for _, name := range g.names {
 		g.books[name] = &book{name: name, orphaned: isTemplateName(name), Definition: Definition{Limit: limitOnUse}}
@@ -150,7 +146,7 @@ func (g *generator) putFillers() {
 	d := Definition{Limits: &Limits{Budgets: map[string]Budget{"tokens": {Amount: 1, Window: "day"}}}}
 	for i := 0; i == 0 || g.hasFeature("long sweeps") && i < itemsPerSlice; i++ {
 		_, _, err := g.state.Put(g.now, time.Time{}, fmt.Sprint(fillerPrefix, i), d, Condition{}, "")
-		g.succeeded(err, ErrUpgradeRequired)
+		g.succeeded(err)
 		d = Definition{Limit: 1}
 	}
 	g.drainEvents()
@@ -240,8 +236,8 @@ func (g *generator) drawDefinition(name string, quick bool) Definition {
 	if g.hasFeature("slots") {
 		g.drawSlots(&d, !quick && g.random.oneIn(8))
 	}
-	// ObserveOnly, which reports limits without enforcing them, needs storage format 6, and excludes MinHold and slots.
-	canObserve := d.MinHold == 0 && len(l.Slots)+len(l.DisabledSlots) == 0 && g.state.format >= 6
+	// ObserveOnly, which reports limits without enforcing them, excludes MinHold and slots.
+	canObserve := d.MinHold == 0 && len(l.Slots)+len(l.DisabledSlots) == 0
 	d.ObserveOnly = canObserve && g.drawFeature("observing", 2)
 	return d
 }
@@ -313,11 +309,11 @@ func (g *generator) declare() {
 func (g *generator) put(name string, d Definition) {
 	g.applyPendingTemplate(g.books[name])
 	g.logDefinition(name, d)
-	if _, _, err := g.state.Put(g.now, time.Time{}, name, d, Condition{}, ""); g.succeeded(err, ErrUpgradeRequired) {
-		b := g.books[name]
-		g.define(b, d)
-		b.declared, b.orphaned, b.ownPause = true, false, nil
-	}
+	_, _, err := g.state.Put(g.now, time.Time{}, name, d, Condition{}, "")
+	g.succeeded(err)
+	b := g.books[name]
+	g.define(b, d)
+	b.declared, b.orphaned, b.ownPause = true, false, nil
 	g.drainEvents()
 }
 
@@ -334,10 +330,9 @@ func (g *generator) setTemplate(pattern string, d Definition) {
 	}
 	g.logDefinition(pattern, d)
 	_, _, err := g.state.PutTemplate(g.now, time.Time{}, pattern, d, Condition{}, "")
-	if g.succeeded(err, ErrUpgradeRequired) {
-		g.templates[pattern] = d
-		g.followTemplates()
-	}
+	g.succeeded(err)
+	g.templates[pattern] = d
+	g.followTemplates()
 	g.drainEvents()
 }
 
@@ -428,7 +423,7 @@ func (g *generator) pause() {
 	g.logStep("pause %s: %v", b.name, paused)
 	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
 	// done is false if the name cannot have a pause of its own. Resuming a name that is not paused changes nothing.
-	if g.succeeded(err, ErrUpgradeRequired) && done && (paused || b.Paused) {
+	if g.succeeded(err) && done && (paused || b.Paused) {
 		b.ownPause = &paused
 		g.inherit(b)
 	}
@@ -504,9 +499,7 @@ func (g *generator) undeclare() {
 	}
 	g.drainEvents()
 	g.inspectBook(b)
-	// The books do not know when a rate is forgotten, so the name must be declared again. An old storage format may
-	// refuse the drawn definition, but not the first one.
-	g.put(b.name, declared)
+	// The books do not know when a rate is forgotten, so the name must be declared again.
 	g.put(b.name, g.drawDefinition(b.name, false /* quick */))
 }
 

@@ -15,7 +15,6 @@ import (
 	"github.com/permitd/permitd/engine/internal/codec"
 	"github.com/permitd/permitd/engine/internal/definition"
 	"github.com/permitd/permitd/engine/internal/slots"
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
@@ -222,7 +221,7 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 	}
 	sem := s.newSemaphore(name, d)
 	sem.shared = shared
-	if s.storesTemplateReference(sem) && s.definitions.Key(shared) != record.Shared {
+	if shared != nil && s.definitions.Key(shared) != record.Shared {
 		*outdated = append(*outdated, sem)
 	}
 	sem.rev = record.Rev
@@ -247,9 +246,6 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 	sem.handover.waitedLately = record.WaitedLately
 	sem.pool.Names = record.SlotNames
 	sem.handover.hadWaiters = sem.handover.waitedLately
-	if sem.handover.waitedLately && s.format < storage.FormatWaiterCounts {
-		sem.handover.until = s.now + ReturnMax
-	}
 	return nil
 }
 

@@ -22,7 +22,7 @@ func TestSimulationOfSavingAndLoading(t *testing.T) {
 		seed := simSeeds.First + offset
 		random := dice{rand.New(rand.NewPCG(seed, 2))}
 		original, loaded := newScriptRunner(), newScriptRunner()
-		calls := []string{fmt.Sprint("format ", 2+min(seed%5, 3)), "put db limit=3"} // Seeds cover the formats 2 to 5.
+		calls := []string{"put db limit=3"}
 		for i := range 400 {
 			// IDs and keys come from small sliding ranges, so that many calls are repeated or come late.
 			id := fmt.Sprint("r", i/4+random.IntN(4))
@@ -102,24 +102,5 @@ func TestADamagedRecordIsReportedAndKept(t *testing.T) {
 			t.Errorf("damaged %s: got the changes %v, want no deletion", key, changes)
 		}
 		w.records[key] = value
-	}
-}
-
-// An old release may become the leader in storage format 2, so features that need newer records must be refused.
-func TestFormat2HasOnlyTheRecordsOfItsRelease(t *testing.T) {
-	t.Parallel()
-	w := newScriptRunner()
-	w.do(t, "format 2", "a: acquire db limit=1 key=k", "release a", "data lost")
-	for _, call := range []string{
-		"put db limit=1 rate=1/1s", "put db slots=a", "put db limit=1 policy=builtin:size", "template x* limit=1",
-		"revoke a",
-	} {
-		if got := w.do(t, call); !strings.Contains(got, "permitd upgrade finish") {
-			t.Errorf("%s: got %q, want it to suggest `permitd upgrade finish`", call, got)
-		}
-	}
-	w.do(t, "after 1s")
-	if len(w.records) != 4 || w.records["l/a"] == "" { // They are db, the lease a, the fence and the longest TTL.
-		t.Errorf("the records are %q, want 4 with l/a among them", w.records)
 	}
 }

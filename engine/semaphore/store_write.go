@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // A new leader must know every lease and definition of the last one. This file encodes them as records, the keys and
@@ -272,7 +271,7 @@ func (s *State) records() []Change {
 	var record leaseRecord // All requests share one record, since this loop is most of the leader's work.
 	for _, r := range c.requests {
 		value := ""
-		if s.requests[r.id] == r && s.canStoreEndCause(r) {
+		if s.requests[r.id] == r {
 			record.set(r)
 			value = s.encoder.Encode(&record)
 		}
@@ -311,7 +310,7 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 	if sem.overridesPause {
 		record.OwnPause = new(sem.def.Paused)
 	}
-	if s.storesTemplateReference(sem) {
+	if sem.shared != nil {
 		record.Definition = Definition{Paused: sem.def.Paused, Pause: sem.def.Pause}
 		record.Shared = s.definitions.Key(sem.shared)
 	}
@@ -321,7 +320,7 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 // writeNumbers writes the records that concern the whole state.
 func (s *State) writeNumbers() {
 	c := &s.changes
-	if s.ledger.Emptied != c.emptied && s.format >= storage.FormatLimits {
+	if s.ledger.Emptied != c.emptied {
 		c.emptied = s.ledger.Emptied
 		c.write(emptiedKey, strconv.FormatInt(int64(s.ledger.Emptied), 10))
 	}

@@ -31,7 +31,6 @@ func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 	t.Parallel()
 	w, at := newScriptRunner(), time.UnixMilli(1000)
 	check := failOnPutError(t)
-	w.SetFormat(6)
 	check(w.PutTemplate(w.now, at, "t/*", Definition{Limit: 1}, Condition{}, "ops"))
 	for _, name := range []string{"a", "t/a", "t/d", "z"} {
 		check(w.Put(w.now, at, name, Definition{Limit: 1}, Condition{}, "ops"))

@@ -3,8 +3,6 @@ package semaphore
 import (
 	"cmp"
 	"time"
-
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // An operator may want to pause deploy/api alone, while it goes on taking its limit from the template deploy/*. So a
@@ -12,9 +10,9 @@ import (
 
 // pauseDetails returns the details of the pause (why, by whom and since when) for the definition d, which replaces old.
 // A pause that goes on keeps its details, unless d gives a new reason.
-func (s *State) pauseDetails(d, old *Definition, at time.Time, by string) Pause {
+func pauseDetails(d, old *Definition, at time.Time, by string) Pause {
 	switch {
-	case !d.Paused || s.format < storage.FormatPauseDetails:
+	case !d.Paused:
 		return Pause{}
 	case old.Paused && (d.Pause.Reason == "" || d.Pause.Reason == old.Pause.Reason):
 		return old.Pause
@@ -27,9 +25,8 @@ func (s *State) pauseDetails(d, old *Definition, at time.Time, by string) Pause 
 // template is paused, it is exempt from that pause, but not from the template's next one. at is the wall time of the
 // change, and by is the operator.
 //
-// ok is false, and nothing changes, if no template defines the name, or if the semaphore exists and the storage format
-// is below 4. The caller must then use Put. Errors are ErrInvalid, ErrRevMismatch, ErrUpgradeRequired and the error of
-// the memory quota.
+// ok is false, and nothing changes, if no template defines the name. The caller must then use Put. Errors are
+// ErrInvalid, ErrRevMismatch and the error of the memory quota.
 func (s *State) SetPaused(
 	now time.Duration, at time.Time, name string, paused bool, c Condition, by string,
 ) (_ Semaphore, ok bool, _ error) {
@@ -45,7 +42,7 @@ func (s *State) SetPausedWith(
 	if !exists {
 		sem = s.fromTemplate(name)
 	}
-	if sem == nil || sem.template == "" || (exists && s.format < storage.FormatOwnPause) {
+	if sem == nil || sem.template == "" {
 		return Semaphore{}, false, nil
 	}
 	alreadyApplied := exists && sem.def.Paused == paused && sem.changedBy == by
@@ -53,12 +50,7 @@ func (s *State) SetPausedWith(
 	if alreadyApplied && c.wouldProduceRev(sem.rev, s.firstRev(name)) {
 		return s.describeInDetail(sem), true, nil
 	}
-	err := cmp.Or(
-		ValidName(name),
-		c.check("semaphore", name, sem.rev),
-		s.needsFormat(storage.FormatOwnPause, "pausing an unused name"),
-	)
-	if err != nil {
+	if err := cmp.Or(ValidName(name), c.check("semaphore", name, sem.rev)); err != nil {
 		return Semaphore{}, false, err
 	}
 	if !exists {
@@ -68,7 +60,7 @@ func (s *State) SetPausedWith(
 		sem.creator = by
 		s.add(sem)
 	}
-	pause := s.pauseDetails(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
+	pause := pauseDetails(&Definition{Paused: paused, Pause: Pause{Reason: reason}}, &sem.def, at, by)
 	becomesOwnPause := paused && !sem.overridesPause // The semaphore then stays paused when its template is resumed.
 	if sem.def.Paused != paused || becomesOwnPause || pause != sem.def.Pause {
 		t := s.templates.match(name)

@@ -32,11 +32,6 @@ func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
 		return Definition{Limit: limit, Paused: true, Pause: Pause{Reason: reason}}
 	}
 
-	w.SetFormat(4) // This storage format has no room for the details.
-	check(w.Put(w.now, at, "old", paused(1, "repair"), Condition{}, "ops"))
-	expectAfterFailover("old", Pause{})
-
-	w.SetFormat(5)
 	check(w.Put(w.now, at, "db", paused(1, "repair"), Condition{}, "ops"))
 	check(w.Put(w.now, at.Add(time.Hour), "db", paused(2, ""), Condition{}, "ci"))
 	expectAfterFailover("db", Pause{Reason: "repair", By: "ops", At: 1000})

@@ -33,12 +33,10 @@ func TestIdleSharesRefillAtTheNewRateFromTheEditOn(t *testing.T) {
 	w.checkBalance(unlistedTenant, 30)
 }
 
-// Resuming p/1 exempts it from its template's pause, until that pause ends. In storage format 4, the record of p/1 is a
-// copy that already equals the unpaused template, so only the end of the exemption causes it to be written.
+// Resuming p/1 exempts it from its template's pause, until that pause ends. The end of the exemption must be stored.
 func TestAnIdleNameLosesItsExemptionFromAPauseIfTheLeaderChangesInTheSweep(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
-	w.do(t, "format 4")
 	// These semaphores fill the first slice of each sweep, so p/1 is in the second.
 	for i := range itemsPerSlice {
 		w.do(t, fmt.Sprintf("put %s%d limit=1", fillerPrefix, i))

@@ -10,7 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 )
 
-// From storage format 5 on, the names of a template refer to one shared record of its definition, instead of each
+// The names of a template refer to one shared record of its definition, instead of each
 // storing a copy. After an edit, a sweep moves them to the new definition, itemsPerSlice names at a time. A workload
 // (workload_test.go) drives a State in virtual time, and w.records is what the nodes would store.
 
@@ -103,30 +103,29 @@ func TestAnOldDefinitionIsStoredUntilItsLastNameHasLeftIt(t *testing.T) {
 	}
 }
 
-func TestTheFirstLeaderOfFormat5ReplacesTheCopiesOfATemplate(t *testing.T) {
+func TestALeaderReplacesTheCopiesOfATemplateThatFormat4Stored(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
-	w.state.SetFormat(4)
 	w.define("m/*", withTenants(5, 100))
 	w.holdNames(3)
 	if _, _, err := w.state.SetPaused(w.now, time.Time{}, "m/1", true /* paused */, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
 	w.run(time.Second)
-	w.failover()
-	record, _ := decode[semaphoreRecord](w.records[semaphorePrefix+"m/0"])
-	if record.Definition.Limit != 5 || len(w.sharedRecords()) != 0 {
-		t.Errorf("format 4 has the record %+v and the shared definitions %v, want the limit 5 and none",
-			record, w.sharedRecords())
-	}
-	w.state.SetFormat(5)
+	w.state.semaphores.Scan(func(name string, sem *semaphore) bool {
+		record := w.state.recordOf(sem)
+		record.Definition, record.Shared = sem.def, ""
+		w.records[semaphorePrefix+name] = w.state.encoder.Encode(record)
+		return true
+	})
+	maps.DeleteFunc(w.records, func(key, _ string) bool { return strings.HasPrefix(key, definition.RecordPrefix) })
 	for range 2 {
 		w.failover()
 		w.checkHeld("m/0", 5, 100, false /* paused */)
 		w.checkHeld("m/1", 5, 100, true /* paused */)
 		w.run(time.Second)
 		if len(w.records[semaphorePrefix+"m/0"]) > 100 || len(w.sharedRecords()) != 1 {
-			t.Errorf("format 5 has the record %q and the shared definitions %v, want at most 100 bytes and one",
+			t.Errorf("got the record %q and the shared definitions %v, want at most 100 bytes and one",
 				w.records[semaphorePrefix+"m/0"], w.sharedRecords())
 		}
 	}

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/storage"
 )
 
 // Bounds and defaults of a definition. Package semaphore exports and explains them.
@@ -216,29 +215,4 @@ func Equal(d Definition, other *Definition) bool {
 		slices.Equal(a.Slots, b.Slots) &&
 		slices.Equal(a.DisabledSlots, b.DisabledSlots) &&
 		reflect.DeepEqual(a.BackoffMax, b.BackoffMax)
-}
-
-// FormatOf returns the lowest storage format that supports all of d, and the feature that needs this format. It returns
-// 0 if every format does.
-func FormatOf(d *Definition) (format int, feature string) {
-	if d.ObserveOnly {
-		return storage.FormatObserveOnly, "observe_only"
-	}
-	for _, b := range d.LimitsOrNone().Budgets {
-		plainRate := budget.Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst}
-		if b != plainRate {
-			return storage.FormatQuotas, "quota, counts or debt_max"
-		}
-	}
-	switch {
-	case len(d.LimitsOrNone().ShareBudgets) > 0:
-		return storage.FormatShareBudgets, "share_budgets"
-	case d.Limits != nil:
-		return storage.FormatLimits, "budgets, backoff_max, share_overrides, slots or disabled_slots"
-	case d.PriorityStep != 0 && d.PriorityStep != PriorityStep:
-		return storage.FormatPriorityStep, "priority_step"
-	case strings.HasPrefix(d.Policy.Name, "builtin:") || strings.HasPrefix(d.Shadow.Name, "builtin:"):
-		return storage.FormatBuiltinPolicies, "built-in policies"
-	}
-	return 0, ""
 }
