@@ -82,7 +82,7 @@ export interface Request {
 export interface Waiting {
   /** Requests before it. With share_by, only those of its tenant count. */
   ahead?: number
-  /** The earlier requests of all tenants. Missing if the server does not report it. */
+  /** The earlier requests of all tenants. */
   aheadTotal?: number
   /** Milliseconds that it may take, if leases are held as long as lately. Missing if that is not known. */
   expected?: number
@@ -227,15 +227,15 @@ export class Permitd implements AsyncDisposable {
 
 /** The values of an error's kind. The last four are the client's own. A newer server may send others. */
 export type ErrorKind =
-  | "bad_request" | "bad_ticket" | "cost_exceeds_burst" | "definition_conflict" | "denied_by_policy" | "draining"
-  | "failed_lock_semaphore_full" | "forbidden" | "internal" | "invalid_definition" | "invalid_module" | "key_in_use"
-  | "key_reused" | "lease_broken" | "lease_expired" | "lease_moved" | "lease_released" | "lease_revoked"
-  | "limit_mismatch" | "machine_busy" | "method_not_allowed" | "no_leader" | "no_permit" | "nodes_full" | "not_found"
-  | "not_needed" | "origin_refused" | "policy_failed" | "policy_in_use" | "policy_unavailable" | "quorum_unavailable"
-  | "rev_mismatch" | "semaphore_in_use" | "superseded" | "too_large" | "too_many_connections" | "too_many_policies"
-  | "too_many_requests" | "too_many_semaphores" | "too_many_waiters" | "unauthenticated" | "unknown_lease"
-  | "unknown_policy" | "unknown_policy_version" | "unknown_semaphore" | "unknown_template" | "upgrade_required"
-  | "weight_exceeds_limit" | "wrong_host" | "unexpected" | "unavailable" | "unconfirmed" | "closed"
+  | "bad_request" | "cost_exceeds_burst" | "denied_by_policy" | "draining" | "failed_lock_semaphore_full" | "forbidden"
+  | "internal" | "invalid_definition" | "invalid_module" | "key_in_use" | "key_reused" | "lease_broken"
+  | "lease_expired" | "lease_moved" | "lease_released" | "lease_revoked" | "limit_mismatch" | "machine_busy"
+  | "method_not_allowed" | "no_leader" | "no_permit" | "nodes_full" | "not_found" | "origin_refused" | "policy_failed"
+  | "policy_in_use" | "policy_unavailable" | "quorum_unavailable" | "rev_mismatch" | "semaphore_in_use" | "superseded"
+  | "too_large" | "too_many_connections" | "too_many_policies" | "too_many_requests" | "too_many_semaphores"
+  | "too_many_waiters" | "unauthenticated" | "unknown_lease" | "unknown_policy" | "unknown_policy_version"
+  | "unknown_semaphore" | "unknown_template" | "upgrade_required" | "weight_exceeds_limit" | "wrong_host" | "unexpected"
+  | "unavailable" | "unconfirmed" | "closed"
 export const ErrorKind: {readonly [Value in ErrorKind as Uppercase<Value>]: Value}
 
 /** The causes of a wait. A newer server may send others. */
@@ -264,9 +264,9 @@ export class Problem extends Error {
   budgets?: Record<string, Balance>
   /** Of no_permit: the oldest lease in the way, if the server named one. The token needs the scope read. */
   held_by?: HeldBy
-  /** Of no_permit: the earlier requests of all tenants. Missing if the server or its leader is too old. */
+  /** Of no_permit: the earlier requests of all tenants. */
   ahead_total?: number
-  /** Of no_permit with the option stay: ask again within this many milliseconds. Missing if the server or its leader is too old. */
+  /** Of no_permit with the option stay: ask again within this many milliseconds. */
   stay_ms?: number
   [field: string]: unknown
 }

@@ -85,7 +85,7 @@ function actor({tell, append, read, describe}) {
   const acquire = async order => {
     const {client, as, semaphore, request: {supersede_holders: supersedeHolders, release_on_disconnect: releaseOnDisconnect, ...request} = {}} = order
     const wait = asked[as] = new AbortController()
-    const onWaiting = ({error, aheadTotal = -1, ...how}) =>
+    const onWaiting = ({error, aheadTotal, ...how}) =>
       tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ahead_total: aheadTotal, ...how})
     try {
       if (clients[client] instanceof Error) throw clients[client]
@@ -106,7 +106,9 @@ function actor({tell, append, read, describe}) {
     },
     acquire,
     consume: ({client, as, semaphore, request}) => clients[client].consume(semaphore, request)
-      .then(done => tell({as, is: "consumed", ...done, over_limit: done.overLimit}), ({kind, budgets}) => fail(as, {kind, budgets})),
+      .then(done => tell({as, is: "consumed", ...done, over_limit: done.overLimit}))
+      // A scenario counts the warnings in the log, which also gets the error with all its fields.
+      .catch(error => fail(as, Object.assign(error, {warnings: undefined}))),
     probe: ({client, as, ...order}) => runProbe(clients[client], order)
       .then(() => tell({as, is: "succeeded"}), error => fail(as, error)),
     nest: ({client, as, count}) => Promise.all(Array.from({length: count}, async () => {

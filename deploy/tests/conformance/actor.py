@@ -64,7 +64,7 @@ class Job:
         if w.error:
             tell(self.name, "unreachable", detail=describe(w.error))
         else:
-            tell(self.name, "waiting", ahead=w.ahead, ahead_total=-1 if w.ahead_total is None else w.ahead_total, cause=w.cause, budget=w.budget)
+            tell(self.name, "waiting", ahead=w.ahead, ahead_total=w.ahead_total, cause=w.cause, budget=w.budget)
 
     def granted(self, lease):
         self.lease = lease

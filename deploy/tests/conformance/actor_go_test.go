@@ -161,9 +161,6 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 			j.reportError("unreachable", w.Err)
 			return
 		}
-		if !w.HasAheadTotal {
-			w.AheadTotal = -1
-		}
 		j.report(event{Is: "waiting", Ahead: w.Ahead, AheadTotal: w.AheadTotal, Cause: w.Cause, Budget: w.Budget})
 		if j.Withhold {
 			<-ctx.Done()

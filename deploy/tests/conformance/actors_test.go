@@ -102,7 +102,7 @@ type event struct {
 	Reason string `json:"reason"`
 	Detail string `json:"detail"`
 
-	AheadTotal int `json:"ahead_total"` // It is -1 if the server does not tell it.
+	AheadTotal int `json:"ahead_total"`
 
 	Cause     string           `json:"cause"`
 	Budget    string           `json:"budget"`

@@ -42,7 +42,7 @@ func (s *jumpingServer) serve(requests <-chan message, send func(message)) {
 			case m["semaphore"] == "jump":
 				waiter = m
 				waitOver = time.After(s.wait)
-				send(message{"type": "waiting", "ref": m["ref"], "ahead": 0})
+				send(message{"type": "waiting", "ref": m["ref"], "ahead": 0, "ahead_total": 0})
 			default:
 				send(s.answer(m))
 			}

@@ -90,7 +90,7 @@ func keepWaitingAtTimeout(t *testing.T, a *actor) {
 	for _, estimate := range []string{"expected_ms", "resting_ms", "revoking_ms"} {
 		waiters = append(waiters, a.request("anna", "gpu", request{Timeout: "3000ms"}))
 		acquire := server.expect("acquire")
-		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 9, "cause": "permits"})
+		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 9, "ahead_total": 9, "cause": "permits"})
 		server.send(message{
 			"type": "waiting", "ref": acquire["ref"], "ahead": 2, "ahead_total": 5, "place": "third", estimate: hourMS,
 			"cause": "new_cause", "budget": "tokens", "share": "acme", "share_max": 4, "most_ms": 2 * hourMS,

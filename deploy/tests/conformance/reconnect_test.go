@@ -250,7 +250,7 @@ func TestAllClientsAttachBeforeTheirWaitersAskAgain(t *testing.T) {
 				case hungUp.Load():
 					resent <- m["type"]
 				case m["semaphore"] == "full":
-					p.send(message{"type": "waiting", "ref": m["ref"], "ahead": 0})
+					p.send(message{"type": "waiting", "ref": m["ref"], "ahead": 0, "ahead_total": 0})
 					queued <- struct{}{}
 				default:
 					p.send(message{

@@ -95,7 +95,7 @@ func waitPastFrozenServer(t *testing.T, a *actor) {
 		if m["semaphore"] == "warm-up" {
 			p.send(validGrant(m))
 		} else {
-			p.send(message{"type": "waiting", "ref": m["ref"], "ahead": 0, "place": "first"})
+			p.send(message{"type": "waiting", "ref": m["ref"], "ahead": 0, "ahead_total": 0, "place": "first"})
 		}
 	})
 	last := newStandby(t)

@@ -59,7 +59,7 @@ func sendNoMarker(t *testing.T, a *actor) {
 	for ahead := range 2 * markerFrom {
 		waiter := a.request("anna", "gpu", request{})
 		acquire := server.expect("acquire")
-		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": ahead})
+		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": ahead, "ahead_total": ahead})
 		waiter.expect("waiting")
 	}
 	server.closeClient(a)
@@ -271,7 +271,7 @@ func shortenWait(t *testing.T, a *actor) {
 		acquire := server.expect("acquire")
 		least := most - time.Since(began) - time.Millisecond // A client may round down.
 		if wait != "" {
-			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 10})
+			server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": 10, "ahead_total": 10})
 		}
 		server.endWait(acquire)
 
@@ -289,7 +289,7 @@ func waitOnAfterShortQueue(t *testing.T, a *actor) {
 	began := time.Now()
 	call := a.request("anna", "gpu", request{Timeout: longTimeout})
 	first := server.expect("acquire")
-	server.send(message{"type": "waiting", "ref": first["ref"], "ahead": 0, "place": "front"})
+	server.send(message{"type": "waiting", "ref": first["ref"], "ahead": 0, "ahead_total": 0, "place": "front"})
 
 	server.endWait(first)
 
@@ -318,7 +318,10 @@ func failAtTimeout(t *testing.T, a *actor) {
 		began := time.Now()
 		call := a.request("anna", "gpu", request{Key: "job-1", Timeout: "3000ms"})
 		acquire := server.expect("acquire")
-		server.send(message{"type": "waiting", "ref": acquire["ref"], "ahead": ahead, "detail": "all permits are in use"})
+		server.send(message{
+			"type": "waiting", "ref": acquire["ref"], "ahead": ahead, "ahead_total": ahead,
+			"detail": "all permits are in use",
+		})
 		server.endWait(acquire)
 		if ahead == 0 {
 			server.expect("acquire")

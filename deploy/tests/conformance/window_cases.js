@@ -29,6 +29,10 @@ const {Permitd} = await import("../../../web/static/permitd.js")
 // The server's clock is this far ahead of the client's.
 const clockAhead = 3_600_000
 
+const features = [
+  "revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay", "rate",
+]
+
 // Case plays the server.
 class Case {
   #client = new Permitd("http://127.0.0.1:1")
@@ -51,7 +55,7 @@ class Case {
     this.#client.watch("semaphores", {})
     await nextRound()
     socket.onopen()
-    this.#receive({type: "welcome", features: ["calls"]})
+    this.#receive({type: "welcome", features})
     const readAt = time + clockAhead
     this.after(roundTrip)
     this.#receive({type: "pong", ref: "ping", clock_ms: readAt})
@@ -72,7 +76,7 @@ class Case {
   }
 
   read(number) {
-    this.#receive({type: "waiting", ref: this.#refs[number - 1], ahead: 10})
+    this.#receive({type: "waiting", ref: this.#refs[number - 1], ahead: 10, ahead_total: 10})
   }
 
   pong(millis, readDelay) {
@@ -86,7 +90,7 @@ class Case {
   }
 
   waiting(ahead, total) {
-    this.#receive({type: "waiting", ref: this.#watchedRef, ahead: Number(ahead), ahead_total: total && Number(total)})
+    this.#receive({type: "waiting", ref: this.#watchedRef, ahead: Number(ahead), ahead_total: Number(total)})
   }
 
   refuse(kind) {

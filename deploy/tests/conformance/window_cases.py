@@ -15,6 +15,7 @@ clock_ms = 1_000_000
 time.clock_gettime = lambda _: clock_ms / 1000
 
 import permitd  # noqa: E402 (The library chooses its clock when it is imported.)
+from permitd._connection import REQUIRED_FEATURES  # noqa: E402
 from permitd._servers import Servers  # noqa: E402
 
 # The server's clock is this far ahead of the client's.
@@ -69,7 +70,7 @@ class Case:
         await settle()
         self.tasks[-1].cancel()
         await settle()
-        self.receive(type="welcome", features=["calls"])
+        self.receive(type="welcome", features=REQUIRED_FEATURES)
         await settle()
         read_at = clock_ms + CLOCK_AHEAD_MS
         await self.after(round_trip)
@@ -89,7 +90,7 @@ class Case:
         task.cancel()
 
     async def read(self, number):
-        self.receive(type="waiting", ref=self.refs[int(number) - 1], ahead=10)
+        self.receive(type="waiting", ref=self.refs[int(number) - 1], ahead=10, ahead_total=10)
 
     async def pong(self, millis, read_delay):
         await self.after(self.marker_sent_at + int(millis) - clock_ms)
@@ -99,8 +100,8 @@ class Case:
     async def watch(self, wait, timeout):
         self.watched = self.call("watched", wait, timeout)
 
-    async def waiting(self, ahead, total=None):
-        self.receive(type="waiting", ref=self.watched_ref, ahead=int(ahead), ahead_total=total and int(total))
+    async def waiting(self, ahead, total):
+        self.receive(type="waiting", ref=self.watched_ref, ahead=int(ahead), ahead_total=int(total))
 
     async def refuse(self, kind):
         self.receive(type="refused", ref=self.watched_ref, status=409, kind=kind)

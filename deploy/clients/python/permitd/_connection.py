@@ -26,6 +26,11 @@ DIAL_TIMEOUT = 5.0
 FAILURE_STALE_AFTER = 1.0
 # If a lease cannot wait for a slow dial, the other servers are dialled in parallel after HEDGE_AFTER.
 HEDGE_AFTER = 0.5
+# The client does not use a server that lacks one of REQUIRED_FEATURES. Ask Connection.has for any other feature.
+REQUIRED_FEATURES = (
+    "revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay", "rate",
+)
+TOO_OLD = "the server is too old for this library: it needs permitd 0.22 or later"
 
 
 class Listener(Protocol):
@@ -206,9 +211,8 @@ class Connection:
         # Reconnecting soon helps a call if another server can answer it. It helps a cancel even with one server: the
         # cancel may be stuck behind its request in this connection, and would arrive first over a new one.
         can_fail_over = newest_call_age < math.inf and len(self._servers) > 1
-        cancel_can_overtake = cancelling and self.has("calls")
         # A program that only releases may be about to exit, and a reconnect puts no other lease at risk.
-        urgent = can_fail_over or cancel_can_overtake or self._listener.only_releases()
+        urgent = can_fail_over or cancelling or self._listener.only_releases()
         timeout = self._liveness.pong_timeout(urgent=urgent)
         if self._liveness.awaits_pong() and self._liveness.is_silent_for(timeout):
             self._liveness.note_missed_pong(timeout)
@@ -288,6 +292,8 @@ class Connection:
 
     def _dispatch(self, socket: Socket, message: dict[str, Any]) -> None:
         match message["type"]:
+            case "welcome" if not all(map(self.has, REQUIRED_FEATURES)):
+                self.leave(Problem("upgrade_required", TOO_OLD, 409))
             case "welcome":
                 self.open = True
                 self.error = None

@@ -7,9 +7,7 @@ class ErrorKind:
     """The values of Problem.kind, which the manual explains at /docs/api#errors. A newer server may send others."""
 
     BAD_REQUEST: Final = "bad_request"
-    BAD_TICKET: Final = "bad_ticket"
     COST_EXCEEDS_BURST: Final = "cost_exceeds_burst"
-    DEFINITION_CONFLICT: Final = "definition_conflict"
     DENIED_BY_POLICY: Final = "denied_by_policy"
     DRAINING: Final = "draining"
     FAILED_LOCK_SEMAPHORE_FULL: Final = "failed_lock_semaphore_full"
@@ -31,7 +29,6 @@ class ErrorKind:
     NO_PERMIT: Final = "no_permit"
     NODES_FULL: Final = "nodes_full"
     NOT_FOUND: Final = "not_found"
-    NOT_NEEDED: Final = "not_needed"
     ORIGIN_REFUSED: Final = "origin_refused"
     POLICY_FAILED: Final = "policy_failed"
     POLICY_IN_USE: Final = "policy_in_use"

@@ -307,7 +307,7 @@ final class Actor {
                                         "ahead",
                                         waiting.ahead(),
                                         "ahead_total",
-                                        waiting.aheadTotal().orElse(-1),
+                                        waiting.aheadTotal().orElseThrow(),
                                         "cause",
                                         waiting.cause(),
                                         "budget",

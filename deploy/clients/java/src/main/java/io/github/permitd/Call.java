@@ -1,6 +1,5 @@
 package io.github.permitd;
 
-import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 
@@ -41,27 +40,23 @@ final class Call {
     /**
      * Returns whether a move of the lease may be due to a stalled attempt of this call, rather than to a second caller.
      */
-    boolean mayOvertakeItself(List<String> features) {
-        return wasRepeated() && (hasPrivateKey() || !isNamed(features));
+    boolean mayOvertakeItself() {
+        return wasRepeated() && hasPrivateKey();
     }
 
-    /** Counts an acquire, consume or attach, and returns its fields for a server with these features. */
-    Map<String, Object> nextAttempt(List<String> features) {
+    /** Counts an acquire, consume or attach, and returns its fields. */
+    Map<String, Object> nextAttempt() {
         attempts++;
-        return isNamed(features) ? Map.of("call", id, "attempt", attempts) : Map.of();
+        return id.isEmpty() ? Map.of() : Map.of("call", id, "attempt", attempts);
     }
 
     /** Returns the fields with which a cancel ends all attempts, through any server. */
-    Map<String, Object> cancelFields(List<String> features) {
-        return isNamed(features) ? Map.of("call", id, "key", key) : Map.of();
+    Map<String, Object> cancelFields() {
+        return id.isEmpty() ? Map.of() : Map.of("call", id, "key", key);
     }
 
     /** Returns the fields by which the server refuses a release after another call has taken the lease over. */
-    Map<String, Object> releaseFields(List<String> features) {
-        return isNamed(features) && features.contains("release_call") ? Map.of("call", id) : Map.of();
-    }
-
-    private boolean isNamed(List<String> features) {
-        return !id.isEmpty() && features.contains("calls");
+    Map<String, Object> releaseFields() {
+        return Map.of("call", id);
     }
 }

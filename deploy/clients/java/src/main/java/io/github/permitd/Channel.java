@@ -56,7 +56,6 @@ final class Channel implements Liveness.Traffic {
     private final Map<String, Grant> grantsById = new HashMap<>();
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
     private State state = State.ACCEPTING;
-    private List<String> features = List.of();
     private double lastBusyAt;
     private double closeDeadline;
 
@@ -130,8 +129,7 @@ final class Channel implements Liveness.Traffic {
     // The connection reports its events through the following methods.
 
     /** Sends everything that is outstanding over a new connection. */
-    void opened(Message welcome) {
-        features = welcome.list("features", JsonElement::getAsString);
+    void opened() {
         liveness.connected();
         grantsById.values().forEach(Grant::reconnected);
         List.copyOf(waiters).forEach(Waiter::send);
@@ -360,7 +358,7 @@ final class Channel implements Liveness.Traffic {
 
     @Override
     public boolean isCancelling() {
-        return features.contains("calls") && exchanges.hasCancel();
+        return exchanges.hasCancel();
     }
 
     @Override
@@ -402,15 +400,6 @@ final class Channel implements Liveness.Traffic {
 
     LeaderClock leaderClock() {
         return leaderClock;
-    }
-
-    Warnings warnings() {
-        return warnings;
-    }
-
-    /** Returns the optional parts of the protocol that the server has named in its welcome. */
-    List<String> features() {
-        return features;
     }
 
     int serverCount() {

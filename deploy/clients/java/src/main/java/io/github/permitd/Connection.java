@@ -1,5 +1,6 @@
 package io.github.permitd;
 
+import com.google.gson.JsonElement;
 import java.io.IOException;
 import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
@@ -27,6 +28,19 @@ import javax.net.ssl.SSLException;
  */
 final class Connection implements Socket.Owner {
     private static final double PROBE_INTERVAL_MS = 1000;
+
+    /** The client does not use a server that lacks one of these. Look for any other feature in {@link #features}. */
+    private static final List<String> REQUIRED_FEATURES = List.of(
+            "revoke",
+            "budgets",
+            "consume",
+            "calls",
+            "exclusive_key",
+            "nested_in",
+            "release_call",
+            "unfinished",
+            "stay",
+            "rate");
 
     /** Whether any client in this JVM has had a connection. */
     private static volatile boolean warmJvm;
@@ -64,6 +78,7 @@ final class Connection implements Socket.Owner {
     private final Map<Socket, Integer> hedges = new HashMap<>();
 
     private final Set<Socket> parked = new HashSet<>();
+    private List<String> features = List.of();
     private String dialedWithToken;
     private double openedAt;
     private double probeAt;
@@ -89,6 +104,11 @@ final class Connection implements Socket.Owner {
 
     Socket socket() {
         return current;
+    }
+
+    /** Returns the parts of the protocol that the server has named in its welcome. */
+    List<String> features() {
+        return features;
     }
 
     /** Starts a dial, hedges it or gives it up, whichever is due. */
@@ -159,6 +179,11 @@ final class Connection implements Socket.Owner {
 
     private void welcomed(Message welcome) {
         warmJvm = true;
+        features = welcome.list("features", JsonElement::getAsString);
+        if (!features().containsAll(REQUIRED_FEATURES)) {
+            fail(PermitdException.serverTooOld());
+            return;
+        }
         servers.markReached();
         rejectionsInARow = 0;
         routeMissingSince = OptionalDouble.empty();
@@ -166,7 +191,7 @@ final class Connection implements Socket.Owner {
         stopHedging();
         state = State.OPEN;
         openedAt = loop.now();
-        channel.opened(welcome);
+        channel.opened();
     }
 
     @Override

@@ -6,9 +6,7 @@ package io.github.permitd;
  */
 public final class ErrorKind {
     public static final String BAD_REQUEST = "bad_request";
-    public static final String BAD_TICKET = "bad_ticket";
     public static final String COST_EXCEEDS_BURST = "cost_exceeds_burst";
-    public static final String DEFINITION_CONFLICT = "definition_conflict";
     public static final String DENIED_BY_POLICY = "denied_by_policy";
     public static final String DRAINING = "draining";
     public static final String FAILED_LOCK_SEMAPHORE_FULL = "failed_lock_semaphore_full";
@@ -30,7 +28,6 @@ public final class ErrorKind {
     public static final String NO_PERMIT = "no_permit";
     public static final String NODES_FULL = "nodes_full";
     public static final String NOT_FOUND = "not_found";
-    public static final String NOT_NEEDED = "not_needed";
     public static final String ORIGIN_REFUSED = "origin_refused";
     public static final String POLICY_FAILED = "policy_failed";
     public static final String POLICY_IN_USE = "policy_in_use";

@@ -198,7 +198,7 @@ final class Grant {
             }
             case "lost" -> {
                 // If a stalled attempt of this call may have moved the lease, the response to the release decides.
-                boolean ownMove = message.text("reason").equals("moved") && call.mayOvertakeItself(channel.features());
+                boolean ownMove = message.text("reason").equals("moved") && call.mayOvertakeItself();
                 if (!ownMove || !isReleasing()) {
                     lose(message.text("reason"), message.text("detail"));
                 }
@@ -381,7 +381,7 @@ final class Grant {
     private void sendAttach() {
         noteSocket();
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "grace", grace));
-        fields.putAll(call.nextAttempt(channel.features()));
+        fields.putAll(call.nextAttempt());
         ref = channel.exchanges().send("attach", fields, patience(loop.now()), response -> {
             // Once the program has released the lease, the response to that release decides.
             if (!isReleasing()) {
@@ -401,7 +401,7 @@ final class Grant {
         }
         int sentKeep = keep;
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret, "keep", sentKeep));
-        fields.putAll(call.releaseFields(channel.features()));
+        fields.putAll(call.releaseFields());
         channel.exchanges().send("release", fields, response -> {
             // If the program has released more since, the response to that later message decides.
             if (sentKeep == keep && state == State.HELD) {
@@ -426,11 +426,11 @@ final class Grant {
     private void sendRelease() {
         if (unused) {
             // Only a cancel refunds the cost and frees the key. The leader ignores it after an attach or a takeover.
-            channel.exchanges().cancel(ref, call.cancelFields(channel.features()), response -> {});
+            channel.exchanges().cancel(ref, call.cancelFields(), response -> {});
         }
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
-        fields.putAll(call.releaseFields(channel.features()));
-        boolean settles = channel.features().contains("budgets") && !settlement.isEmpty();
+        fields.putAll(call.releaseFields());
+        boolean settles = !settlement.isEmpty();
         if (settles) {
             settlement.addTo(fields);
         }

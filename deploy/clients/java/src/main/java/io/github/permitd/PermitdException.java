@@ -52,6 +52,16 @@ public class PermitdException extends RuntimeException {
         return new PermitdException("closed", "the client is closed; create another with Permitd.create()");
     }
 
+    /** Describes a welcome that lacks a required feature. It counts as a rejection, like a refused handshake. */
+    static PermitdException serverTooOld() {
+        int status = HttpURLConnection.HTTP_CONFLICT;
+        String detail = "the server is too old for this library: it needs permitd 0.22 or later";
+        String problem = Message.encode(Map.of("status", status));
+        PermitdException error = new PermitdException(ErrorKind.UPGRADE_REQUIRED, detail, problem, null);
+        error.unexpectedStatus = status;
+        return error;
+    }
+
     static PermitdException internal(Throwable cause) {
         return new PermitdException("internal", "unexpected error in the permitd client: " + cause, "{}", cause);
     }

@@ -200,7 +200,7 @@ public final class Request {
         return wait;
     }
 
-    boolean stays() {
+    private boolean stays() {
         return !fields.getOrDefault("stay", NO_STAY).equals(NO_STAY);
     }
 

@@ -74,7 +74,7 @@ final class TimeLimits {
     void queued(Message waiting) {
         if (!wasQueued) {
             wasQueued = true;
-            metShortQueue = Math.max(waiting.number("ahead"), waiting.number("ahead_total")) < FRONT_SIZE;
+            metShortQueue = waiting.number("ahead_total") < FRONT_SIZE;
             queues.lastWasShort = metShortQueue;
         }
     }

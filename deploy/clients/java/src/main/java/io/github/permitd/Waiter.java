@@ -25,9 +25,6 @@ final class Waiter<R> implements Window.Entry {
     /** A waiter with a place in the queue gives a new server this long, since a new leader keeps that place for 4 s. */
     private static final double PATIENCE_MS = 2500;
 
-    private static final String STAY_IGNORED = "stay is ignored, because the server or its leader runs a release"
-            + " before 0.16; the request is not served between calls";
-
     /** The states follow each other in this order, and any may be skipped. A failed attempt leads back to the first. */
     private enum State {
         /** No attempt is under way. The waiter needs a connection, or waits for retryAt. */
@@ -133,7 +130,7 @@ final class Waiter<R> implements Window.Entry {
             return;
         }
         if (state == State.ENDED) {
-            channel.exchanges().cancel(refToCancel, call.cancelFields(channel.features()), this::cancelAnswered);
+            channel.exchanges().cancel(refToCancel, call.cancelFields(), this::cancelAnswered);
             return;
         }
         state = State.SENT;
@@ -157,20 +154,9 @@ final class Waiter<R> implements Window.Entry {
 
     @Override
     public void sendAttempt() {
-        if (consumes() && !channel.features().contains("consume")) {
-            fail(new PermitdException("upgrade_required", "consume needs permitd 0.4 or newer: upgrade the server"));
-            return;
-        }
         Map<String, Object> message = new HashMap<>(fields);
         message.put("wait", remainingWait() + "ms");
-        if (!channel.features().contains("budgets")) {
-            message.remove("cost");
-        }
-        if (request.stays() && !channel.features().contains("stay")) {
-            channel.warnings().logOnce(STAY_IGNORED);
-            message.remove("stay");
-        }
-        message.putAll(call.nextAttempt(channel.features()));
+        message.putAll(call.nextAttempt());
         refToCancel = channel.exchanges().send(consumes() ? "consume" : "acquire", message, patience(), this::answered);
     }
 
@@ -223,9 +209,6 @@ final class Waiter<R> implements Window.Entry {
         if (reaction == Reaction.AWAIT_TIMEOUT) {
             // The cancel at the timeout removes the place that the server keeps for a key.
             return;
-        }
-        if (request.stays() && refusal.text("kind").equals("no_permit") && !refusal.has("stay_ms")) {
-            channel.warnings().logOnce(STAY_IGNORED);
         }
         // After any other refusal, an earlier attempt may have been granted, or may still arrive.
         if (refusal.text("kind").equals("no_permit") || !call.wasRepeated()) {

@@ -24,7 +24,7 @@ public final class Waiting {
         return (int) message.number("ahead");
     }
 
-    /** Returns the number of earlier requests of all tenants. It is empty if the server does not report it. */
+    /** Returns the number of earlier requests of all tenants. It is empty if the request is not in the queue. */
     public OptionalInt aheadTotal() {
         return message.has("ahead_total") ? OptionalInt.of((int) message.number("ahead_total")) : OptionalInt.empty();
     }
