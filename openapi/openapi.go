@@ -20,9 +20,4 @@ var (
 	//
 	//go:embed import.schema.json
 	Import []byte
-
-	// Swagger is the API in Swagger 2.0, for programs written for release 0.1. Others should use Document.
-	//
-	//go:embed swagger.json
-	Swagger []byte
 )

@@ -95,19 +95,6 @@ func (s *suspects) recordFault(who caller, slots int) *suspect {
 	return found
 }
 
-// anyOpen reports whether any breaker is open, apart from the breakers of shadows. awaitsCompiler is the present
-// state of the program.
-func (s *suspects) anyOpen(awaitsCompiler bool) bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for who, found := range s.all {
-		if !who.shadow && who.awaitsCompiler == awaitsCompiler && found.refuses(time.Now()) {
-			return true
-		}
-	}
-	return false
-}
-
 // breaker is a circuit breaker for calls that time out. While it is open, calls fail at once. Then one call is let
 // through, the probe: if that times out too, the breaker stays open for twice as long; if not, it closes.
 // While a module awaits the compiler, runner.answer also reports a good probe as a timeout if suspect.wouldOverload.

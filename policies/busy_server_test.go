@@ -253,9 +253,6 @@ func TestFaultsAreTemporaryOnlyUntilTheCompilationEnds(t *testing.T) {
 			<-h.compiler.childSlot
 			h.work.Wait()
 
-			if h.RuntimeStats("p").BreakerOpen {
-				t.Error("a breaker is still open, want none")
-			}
 			expectFault("a sound call afterwards", 1, "")
 			expectFault("a loop afterwards", triggerLoop, FaultTimeout)
 		})
@@ -373,7 +370,7 @@ func TestShadowsHaveAsManySlotsAndTakeNoneFromEnforcedCalls(t *testing.T) {
 		if took := time.Since(began); a.Weight != 3 || took != 0 {
 			t.Errorf("got %v after %v, want the weight 3 immediately", a, took)
 		}
-		if busy := h.RuntimeStats("p").Busy; busy != 4 {
+		if busy := len(r.shadowSlots); busy != 4 {
 			t.Errorf("got %d concurrent calls of the shadow, want 4", busy)
 		}
 		awaitShadows(t, h)

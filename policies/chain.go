@@ -20,8 +20,7 @@ import (
 //	name:   builtin:chain
 //	config: [{"name":"builtin:size","config":"bytes 1000"},{"name":"gold","timeout":"100ms"}]
 //
-// So an older server or client carries a list along unchanged. An older leader refuses the semaphore's requests,
-// because it has no policy of that name.
+// So a client that knows only single policies carries a list along unchanged.
 
 const (
 	// ChainName is the name of the binding that stands for a list of policies.
@@ -38,7 +37,7 @@ type storedStep struct {
 	Timeout string `json:"timeout,omitempty"`
 }
 
-// Chain returns the binding that asks steps in order. A list of one is that step itself, which older servers can run.
+// Chain returns the binding that asks steps in order. A list of one is that step itself.
 // The error is semaphore.ErrInvalid, unless there are 1 to StepsMax steps that fit into semaphore.ConfigMax together.
 func Chain(steps ...engine.Binding) (engine.Binding, error) {
 	if err := checkSteps(steps); err != nil {
@@ -74,7 +73,7 @@ func Steps(b engine.Binding) ([]engine.Binding, error) {
 		return nil, nil
 	case !b.IsChain():
 		return []engine.Binding{b}, nil
-	case b != engine.Binding{Name: b.Name, Config: b.Config}: // With allow_requested, an older leader would grant.
+	case b != engine.Binding{Name: b.Name, Config: b.Config}:
 		return nil, invalid("policy", "a list has no settings of its own: give them to one of its policies")
 	}
 	var stored []storedStep
@@ -171,7 +170,7 @@ func (h *Host) decideChain(
 		step := &steps[i]
 		a, sum, err := h.decide(step, req)
 		if i == 0 {
-			first = h.versionOf(step.Name, sum)
+			first = engine.Version{Name: step.Name, SHA256: sum}
 		}
 		if shadowIsDue && step.Name == s.Definition.Shadow.Name {
 			shadowIsDue = false

@@ -399,7 +399,6 @@ func observe(t *testing.T, h *Host, c listCase) listOutcome {
 	} else {
 		testenv.NoError(t, err)
 		got.Weighed = weighed
-		got.Weighed.Policy.Generation = 0 // Only release 0.1 reads it.
 	}
 	h.work.Wait() // Shadows are asked in the background.
 	calls := map[int64]loggedCall{}

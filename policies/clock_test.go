@@ -102,7 +102,6 @@ func TestWASIsClockShowsTheTimeOfTheRequestAlsoInAReplay(t *testing.T) {
 	}
 }
 
-// A server of 0.15 refuses a module that imports utc_offset.
 func TestOnlyAModuleThatCallsUTCOffsetImportsIt(t *testing.T) {
 	t.Parallel()
 	for _, language := range languages {

@@ -48,12 +48,10 @@ type meter struct {
 	// mu guards the fields that follow.
 	mu      sync.Mutex
 	metrics Metrics
-	timings map[string]Timings
 }
 
 func newMeter() *meter {
 	return &meter{
-		timings: map[string]Timings{},
 		metrics: Metrics{Calls: map[string]uint64{}, Failures: map[string]uint64{}, Differs: map[string]uint64{}},
 	}
 }
@@ -63,7 +61,6 @@ func (m *meter) count(a *Answer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.metrics.Calls[a.Decision]++
-	m.timings[a.Decision] = m.timings[a.Decision].with(time.Duration(a.EvaluateNS))
 	m.metrics.Time += time.Duration(a.EvaluateNS)
 	if a.Fault != nil {
 		m.metrics.Failures[a.Fault.Kind]++

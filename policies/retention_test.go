@@ -140,10 +140,11 @@ func TestAnUploadDeletesOnlyWhatItMust(t *testing.T) {
 	}
 }
 
-// sizesIn011 is a model of release 0.11. It has the sizes of each policy's versions, in MiB.
-type sizesIn011 map[string][]int
+// simpleRetention is a model in which an upload deletes only versions of its own policy.
+// It has the sizes of each policy's versions, in MiB.
+type simpleRetention map[string][]int
 
-func (m sizesIn011) upload(name string, mib int) (accepted bool) {
+func (m simpleRetention) upload(name string, mib int) (accepted bool) {
 	total := mib
 	for other, sizes := range m {
 		for _, size := range sizes {
@@ -166,12 +167,12 @@ func (m sizesIn011) upload(name string, mib int) (accepted bool) {
 	return true
 }
 
-func TestEveryUploadThat011AcceptsIsAccepted(t *testing.T) {
+func TestEveryUploadThatSimpleRetentionAcceptsIsAccepted(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		h := newHistory()
-		model := sizesIn011{}
+		model := simpleRetention{}
 		for n := range 100 {
 			name := string(rune('a' + random.IntN(14)))
 			mib := 1 + random.IntN(8)

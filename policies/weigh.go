@@ -113,16 +113,12 @@ func (h *Host) decideSingle(
 	if b.Name != "" {
 		var sum string
 		a, sum, err = h.decide(b, req)
-		version = h.versionOf(b.Name, sum)
+		version = engine.Version{Name: b.Name, SHA256: sum}
 	}
 	if s.Definition.Shadow.Name != "" {
 		h.askShadowOf(acquire, s, b, req, a)
 	}
 	return a, version, err
-}
-
-func (h *Host) versionOf(policy, sum string) engine.Version {
-	return engine.Version{Name: policy, SHA256: sum, Generation: h.generation(policy, sum)}
 }
 
 // smallestTTLMax returns the longest TTL that all of the semaphores accept.

@@ -207,7 +207,7 @@ func readEverything(s *servertest.Instance, token string) map[string]string {
 	for _, name := range names {
 		topics = append(topics, api.SemaphoreTopicPrefix+name)
 	}
-	w := s.Open(token) // Its messages also have the fields of the first release.
+	w := s.Open(token)
 	for _, topic := range topics {
 		w.Send(`{"type":"watch","ref":%q,"topic":%[1]q}`, topic)
 		var m message

@@ -256,7 +256,6 @@ func TestAValueInNeedlessQuotesIsToldSo(t *testing.T) {
 		{"PUT", "db", `{"budgets":{"a":{"burst": "5"}}}`, `budgets.a.burst must be written without quotes: 5, not "5"`},
 		{"PUT", "db", `{"share_overrides":{"a":"5"}}`, `share_overrides.a must be written without quotes`},
 		{"POST", "db/acquire", `{"permits": "2"}`, `permits must be written without quotes`},
-		{"POST", "db/acquire", `{"create": "2"}`, `create must be written without quotes`},
 		{"POST", "db/acquire?wait=0s", `{"priority": "-2"}`, `priority must be written without quotes`},
 		// These values would be wrong without quotes too.
 		{"PUT", "db", `{"ttl":"5"}`, `ttl must be a duration with its unit`},

@@ -20,7 +20,6 @@ type health struct {
 	RestingMS int64 `json:"resting_ms,omitempty"`
 	// Whether the server has been ready at any time since it started. Only `/healthz` reports it.
 	WasReady bool `json:"was_ready,omitempty"`
-	deprecatedHealth
 }
 
 // healthz is the liveness check, for a supervisor that restarts the process.
@@ -48,11 +47,10 @@ func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status strin
 		return httpio.SendText(w, "%s", status)
 	}
 	return httpio.SendJSON(w, http.StatusOK, health{
-		Status:           status,
-		Version:          s.cfg.Version,
-		RestingMS:        s.engine.Resting().Milliseconds(),
-		WasReady:         status == "ok" && s.wasReady.Load(),
-		deprecatedHealth: s.deprecatedHealth(status),
+		Status:    status,
+		Version:   s.cfg.Version,
+		RestingMS: s.engine.Resting().Milliseconds(),
+		WasReady:  status == "ok" && s.wasReady.Load(),
 	})
 }
 

@@ -86,7 +86,7 @@ func (s *Server) renew(w http.ResponseWriter, r *http.Request, who *auth.Princip
 }
 
 // checkMayMakeEndless refuses a token that does not cover all semaphores of a lease. A lease string does not name them,
-// so the check renews the lease by its own TTL. Whoever has the string may do that, and older leaders support it.
+// so the check renews the lease by its own TTL. Whoever has the string may do that.
 func (s *Server) checkMayMakeEndless(who *auth.Principal, semaphore, leaseString string) error {
 	l, err := s.engine.Renew(s.ctx, semaphore, leaseString, 0)
 	if err == nil && who.MayEnd(&l.Lease) != nil {

@@ -233,7 +233,7 @@ func (s *Server) buildPartsForEngine() (err error) {
 		LeaseLog:   &s.leaseLog,
 		Collectors: append(collectors, s.cfg.Collectors...),
 	})
-	s.events = eventlog.New(eventlog.Config{Log: s.log, Metrics: s.metrics, TrustedProxies: s.trustedProxies})
+	s.events = eventlog.New(eventlog.Config{Log: s.log, TrustedProxies: s.trustedProxies})
 	s.cluster, err = cluster.New(cluster.Config{
 		Advertise:      s.cfg.Advertise,
 		AdvertiseFunc:  s.cfg.AdvertiseFunc,
@@ -275,7 +275,6 @@ func (s *Server) buildPartsOnEngine() {
 		Auth:           &s.auth,
 		Presenter:      s.presenter,
 		Topics:         s.topics,
-		Metrics:        s.metrics,
 		Buffers:        &s.buffers,
 		TrustedProxies: s.trustedProxies,
 		Version:        s.cfg.Version,

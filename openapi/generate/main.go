@@ -44,14 +44,10 @@ func generate(swagger, dir string) error {
 	v2.Paths["/v1/history"].Get.Responses.Value("200").Schema.Value.Properties = nil
 	joinCommentLines(&v2)
 	addDefaultErrors(&v2)
-	if err := writeSwagger(dir, &v2); err != nil {
-		return err
-	}
 	doc, err := openapi2conv.ToV3(&v2)
 	if err != nil {
 		return err
 	}
-	markDeprecated(doc)
 	// Only four fields of an error are always there. The other fields depend on its kind.
 	for _, name := range []string{"problem", "refusedMessage"} {
 		schema := doc.Components.Schemas[name].Value

@@ -71,9 +71,6 @@ func TestAnErrorGivesNoAdviceThatMisleads(t *testing.T) {
 	s := servertest.Serve(t)
 
 	assert.Lacks(t, s.ExpectStatus(400, "POST", db+"/acquire", "limit=1&ttl=30ms"), "ttl_max")
-	assert.Lacks(t, s.ExpectStatus(400, "POST", db+"/acquire", "owner=me"), "ticket", "create")
-	assert.Lacks(t, s.ExpectStatus(400, "PUT", db, "size=1"), "priority_step")
-	assert.Lacks(t, s.ExpectStatus(400, "PUT", db, `{"policy":{"id":"a"}}`), "mode")
 }
 
 // Clients take the kind not_found for a server of an older release, and a plain 404 for a wrong URL.

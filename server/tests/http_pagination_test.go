@@ -67,7 +67,6 @@ func TestAMisspeltParameterOfAListGetsAWarning(t *testing.T) {
 	}
 
 	for _, test := range []struct{ path, ignored string }{
-		{"/v1/leases?semaphor=db", "semaphor"},
 		{"/v1/semaphores?prefx=d", "prefx"},
 		{"/v1/events?semaphor=db", "semaphor"},
 		{"/v1/overview?q=db", "q"},

@@ -31,19 +31,6 @@ func TestARequestMayChangeOnlyThePeriodOfItsRate(t *testing.T) {
 	})
 }
 
-// The deprecated field create has its own kind of error, whose advice would not help with a rate.
-func TestAnotherUsersRateIsALimitMismatchBesideCreateToo(t *testing.T) {
-	onRateServer(t, func(t *testing.T, s rateServer) {
-		s.ExpectStatus(200, "POST", db+"/acquire", `{"create":{"limit":5},"rate":"10/h"}`, apitest.CI)
-
-		otherRate := s.operate(409, "POST", db+"/acquire", `{"create":{"limit":5},"rate":"20/h"}`)
-		otherLimit := s.operate(409, "POST", db+"/acquire", `{"create":{"limit":6},"rate":"10/h"}`)
-
-		assert.Contains(t, otherRate, `"limit_mismatch"`, `"field":"rate"`)
-		assert.Contains(t, otherLimit, `"definition_conflict"`)
-	})
-}
-
 func TestARateIsAcceptedUpToItsBoundsAndNoFurther(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		for _, text := range []string{"1/1ms", "1/366d", "9007199254740992/s", "1/s,burst=9007199254740992"} {

@@ -16,7 +16,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// A request may name the rate of its semaphore. The tests with an older release are in deploy/tests/compat.
+// A request may name the rate of its semaphore.
 
 // rateServer has the user ci, who has only the scope lease and usually creates db, and the operator ops.
 type rateServer struct{ *servertest.Instance }
@@ -127,7 +127,7 @@ func TestOnlyTheCreatorAddsOrChangesARate(t *testing.T) {
 func TestARequestWithoutARatePaysTheCurrentOne(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		s.consume(200, "rate=4/h&limit=5")
-		for _, parameters := range []string{"", "limit=5", `{"create":{"limit":5}}`} {
+		for _, parameters := range []string{"", "limit=5", `{"limit":5}`} {
 			s.consume(200, parameters)
 		}
 		s.consume(429, "limit=5")

@@ -172,7 +172,7 @@ func TestAClientHearsSomethingEveryFifteenSeconds(t *testing.T) {
 	})
 }
 
-// The hold.sh of release 0.17 restarts its timer at any line, so an empty line would let its work outlive the lease.
+// A script may restart its timer at any line, so an empty line would let its work outlive the lease.
 func TestNoEmptyLineComesBetweenTheRenewalsOfTheDefaultTTL(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {

@@ -13,7 +13,19 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// These tests cover the list of waiters, and ending a lease by its path.
+// These tests cover the lists of leases and waiters, and ending a lease by its path.
+
+// A script that breaks the leases of a filtered list must not get everybody's leases.
+func TestAListOfLeasesRefusesAnUnknownFilter(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	s.MustAcquire("db", "limit=1&holder=anna")
+
+	for _, path := range []string{"/v1/leases?", db + "/leases?", "/v1/semaphores/-/leases?name=db&"} {
+		assert.Contains(t, s.ExpectStatus(400, "GET", path+"principal=bob", ""), `"field":"principal"`, "older_than")
+		assert.Contains(t, s.ExpectStatus(200, "GET", path+"holder=anna&count=5", ""), `"holder":"anna"`)
+	}
+}
 
 func TestWhoWaitsIsListedInOrder(t *testing.T) {
 	t.Parallel()

@@ -3,7 +3,7 @@
 /** @type {(options: object) => void} */
 const swaggerUI = Reflect.get(window, "SwaggerUIBundle")
 
-const tags = ["leases", "semaphores", "policies", "tokens", "cluster", "health", "fleetlock", "about", "deprecated"]
+const tags = ["leases", "semaphores", "policies", "tokens", "cluster", "health", "fleetlock", "about"]
 const first = ["post /v1/semaphores/{name}/acquire", "post /v1/renew", "post /v1/release", "post /v1/semaphores/{name}/consume", "put /v1/semaphores/{name}"]
 const endless = /\/(hold|ws)$/ // Swagger UI shows an answer only when it has ended
 
@@ -16,8 +16,6 @@ const spec = await (await fetch("../openapi.json")).json()
 spec.servers = [{url: new URL("..", location.href).href.replace(/\/$/, "")}]
 spec.tags = tags.map((name) => ({name}))
 for (const operation of Object.values(spec.paths).flatMap(Object.values)) {
-	// The tag changes here and not in the OpenAPI document, because generated clients name their classes after the document's tags.
-	if (operation.deprecated) operation.tags = ["deprecated"]
 	// Only one type of body is offered, because Swagger UI would fill a form with invented values instead of the example.
 	const content = operation.requestBody?.content ?? {}
 	delete content["*/*"]

@@ -331,10 +331,7 @@ function lostLeases({events = new Map()}) {
 const attentionMax = 5
 
 function Attention({of: overview}) {
-  const {items, trouble: semaphores, troubled, templates, paused: pauseCount = 0} = overview
-  // A leader before 0.15 lists no pauses and no freezes.
-  const paused = overview.pauses ?? semaphores.filter(s => s.definition.paused)
-  const frozen = overview.freezes ?? templates.filter(t => t.definition.paused)
+  const {items, trouble: semaphores, troubled, templates, paused: pauseCount, pauses: paused, freezes: frozen} = overview
   const [policies, events] = [useTopic("policies"), useTopic("events")]
   const denying = denyingEverybody(semaphores, templates)
   const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),

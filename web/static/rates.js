@@ -1,7 +1,7 @@
 // Rates in the unit that their user chose. A sample covers about 5 s, but more after a late tick, so each count has its own span.
 import {compact, count, millis, span, sum} from "./ui.js"
 
-/** @typedef {{at: string[], span_ms?: number[]}} History as /v1/history has it */
+/** @typedef {{at: string[], span_ms: number[]}} History as /v1/history has it */
 /** @typedef {{amount: number, periodMs: number, unit: string}} Rate */
 
 const sampleMs = 5000
@@ -45,8 +45,8 @@ export function refills(budget, show) {
 /** The first sample after an election may cover a few milliseconds, and its rate would dwarf the rest of a chart. */
 const spanMinMs = 1000
 
-/** @type {(history: History) => number[]} A leader of an older release sends no spans. */
-const spansOf = ({at, span_ms: spans}) => at.map((_, i) => Math.max(spanMinMs, spans?.[i] ?? sampleMs))
+/** @type {(history: History) => number[]} */
+const spansOf = history => history.span_ms.map(span => Math.max(spanMinMs, span))
 
 /**
  * timeCovered says how far back the samples reach, such as "20 seconds" for a new semaphore or a new leader.
@@ -58,8 +58,8 @@ export function timeCovered({at}) {
   return seconds < 120 ? `${seconds} seconds` : `${Math.round(seconds / 60)} minutes`
 }
 
-/** @type {(recent: {grants: number[], span_ms?: number[]}) => number[]} the grants a second in each step of an item of the overview */
-export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / Math.max(spanMinMs, spans?.[i] ?? 30_000))
+/** @type {(recent: {grants: number[], span_ms: number[]}) => number[]} the grants a second in each step of an item of the overview */
+export const grantRates = ({grants, span_ms: spans}) => grants.map((n, i) => 1000 * n / Math.max(spanMinMs, spans[i]))
 
 /**
  * lately sums up the last minute, or the last period of a slower rate. Less than a period gives a plain count, because two grants in a minute

@@ -121,10 +121,10 @@ function Unadopted({of: {text, commands}}) {
 }
 
 /**
- * Denials warns of refusals that free permits do not prevent. A leader of an older release does not count them.
- * @param {{of: {at: string[], denials?: number[]}, policy?: {name: string}}} props of is the history
+ * Denials warns of refusals that free permits do not prevent.
+ * @param {{of: {at: string[], denials: number[]}, policy?: {name: string}}} props of is the history
  */
-function Denials({of: {at, denials = []}, policy}) {
+function Denials({of: {at, denials}, policy}) {
   const last = at[denials.findLastIndex(n => n > 0)]
   return last && html`<p class="denials"><${Icon} of="warn" />
     ${` ${plural(sum(denials), "request was", "requests were")} denied ${policy ? `by ${isList(policy) ? "a" : "the"} policy, or ` : ""}`}
@@ -327,7 +327,7 @@ function Figures({of: history, semaphore}) {
   const rate = rateOf(budgets?.requests ?? lowest ?? Object.values(own?.["*"] ?? {})[0])
   const grants = lately(history, history.grants, rate)
   const refusals = lately(history, history.refusals, rate)
-  const denials = sum(history.denials ?? []) > 0 && lately(history, history.denials, rate).value
+  const denials = sum(history.denials) > 0 && lately(history, history.denials, rate).value
   return html`<${Pairs} class="figures" of=${{
     [`Grants, last ${grants.during}`]: grants.value,
     [`Refusals, last ${refusals.during}`]: refusals.value,

@@ -167,28 +167,21 @@ func TestTheFiguresAreThoseOfAKnownScene(t *testing.T) {
 	v.pictures("backup")
 }
 
-// All samples mean 5 grants a second. A late sample covers more time, which span_ms states. An older leader sends no
-// span_ms, so a sample counts as 5 s in the history and as 30 s in the overview.
-func TestARateIsTrueAfterALateTickAndFromAnOlderLeader(t *testing.T) {
+// All samples mean 5 grants a second. A late sample covers more time, which span_ms states.
+func TestARateIsTrueAfterALateTick(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url)
 	const figures = `import("./rates.js").then(({grantRates, lately, rateLines, rateOf}) => {
 		const rate = rateOf({rate: "5/1s"})
-		const history = {at: ["2026-03-01T03:00:00Z", "2026-03-01T03:00:08Z"], %s}
+		const history = {at: ["2026-03-01T03:00:00Z", "2026-03-01T03:00:08Z"], grants: [25, 40], span_ms: [5000, 8000]}
 		const figure = lately(history, history.grants, rate).value
 		const chartLine = rateLines(history, [{values: history.grants}], rate)[0].values
-		const overview = grantRates({%s})
+		const overview = grantRates({grants: [165], span_ms: [33000]})
 		return [figure, chartLine, overview].join(" ")
 	})`
-	for history, recent := range map[string]string{
-		"grants: [25, 40], span_ms: [5000, 8000]": "grants: [165], span_ms: [33000]",
-		"grants: [25, 25]":                        "grants: [150]",
-	} {
-		got, err := chromedp.Run(v.ctx,
-			chromedp.Evaluate[string](fmt.Sprintf(figures, history, recent), chromedp.EvalAwaitPromise))
-		if want := "5/s 5,5 5"; got != want {
-			t.Errorf("%s: got %q (%v), want %q", history, got, err, want)
-		}
+	got, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](figures, chromedp.EvalAwaitPromise))
+	if want := "5/s 5,5 5"; got != want {
+		t.Errorf("got %q (%v), want %q", got, err, want)
 	}
 }
 

@@ -30,9 +30,7 @@ func (v *browserTab) sendExplorerExamples() {
 func TestTheExplorerBeginsWithAcquireAndItsExamplesWorkAsTheyAre(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url+"/docs/explorer")
-	const deprecatedRoutesComeLast = `[...document.querySelectorAll(".opblock")]
-		.map(route => Number(route.matches(".opblock-deprecated"))).join("").match(/^0+1+$/)`
-	v.waitUntil(deprecatedRoutesComeLast)
+	v.waitUntil(`document.querySelector(".opblock") !== null`)
 
 	v.sendExplorerExamples()
 

@@ -126,10 +126,6 @@ var operatorOverlapBugs = []overlapBug{
 			"if !MUTANT { found, err = f.op.exceptionsTo(f.pattern) }; if err",
 		},
 	},
-	{
-		"an evaluation describes a deleted policy", "deprecated.go", "NamesNoGeneration",
-		edit{`err != nil || version != ""`, `!MUTANT && err != nil || version != ""`},
-	},
 }
 
 var policyOverlapBugs = []overlapBug{
@@ -281,10 +277,6 @@ var policyOverlapBugs = []overlapBug{
 	{
 		"a deleted policy gets a runner", "host.go", "DiscardsTheRunner",
 		edit{"p := h.policies[name]; p != nil && (", "p := h.policies[name]; (MUTANT || p != nil) && ("},
-	},
-	{
-		"a deleted policy has a generation", "deprecated.go", "CallsUnderWay",
-		edit{"p == nil || p.Versions", "!MUTANT && p == nil || p.Versions"},
 	},
 	{
 		"a failed load outlasts its reign", "host.go", "IsLoadedAgain",

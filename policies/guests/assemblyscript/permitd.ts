@@ -79,7 +79,7 @@ export function now(): i64 {
 
 export const UNKNOWN_ZONE: i32 = i32.MIN_VALUE;
 
-// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or UNKNOWN_ZONE. It needs permitd 0.16.
+// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or UNKNOWN_ZONE.
 export function utcOffset(zone: string, unixMS: i64): i32 {
   const name = String.UTF8.encode(zone);
   return utc_offset(changetype<usize>(name), name.byteLength, unixMS);

@@ -30,7 +30,7 @@ PERMITD_IMPORT("cost_get") long long permitd_cost_get(const char *budget, int le
 PERMITD_IMPORT("set_cost") void permitd_set_cost(const char *budget, int len, long long cost);
 PERMITD_IMPORT("log") void permitd_log(int level, const char *text, int len);
 PERMITD_IMPORT("now_ms") long long permitd_now_ms(void);
-/* The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or PERMITD_UNKNOWN_ZONE. It needs permitd 0.16. */
+/* The seconds by which a zone such as Europe/Paris is ahead of UTC at a time, or PERMITD_UNKNOWN_ZONE. */
 PERMITD_IMPORT("utc_offset") int permitd_utc_offset(const char *zone, int len, long long unix_ms);
 
 /* Says for which ABI this was written. */

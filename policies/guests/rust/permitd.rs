@@ -133,7 +133,7 @@ pub fn now_ms() -> i64 {
     unsafe { host::now_ms() }
 }
 
-/// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time; None for an unknown zone. It needs permitd 0.16.
+/// The seconds by which a zone such as Europe/Paris is ahead of UTC at a time; None for an unknown zone.
 pub fn utc_offset(zone: &str, unix_ms: i64) -> Option<i32> {
     let seconds = unsafe { host::utc_offset(zone.as_ptr(), zone.len(), unix_ms) };
     (seconds != i32::MIN).then_some(seconds)

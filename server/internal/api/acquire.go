@@ -68,7 +68,6 @@ type AcquireRequest struct {
 	// Also revokes the leases of that group, or breaks them if their clients cannot be told to stop. Your request waits
 	// until they have ended, even if that takes longer than `wait`.
 	SupersedeHolders bool `json:"supersede_holders,omitempty" default:"false"`
-	deprecatedAcquire
 }
 
 // HoldRequest asks for permits that are held as long as the connection is open.
@@ -142,9 +141,6 @@ func (q *AcquireRequest) BuildAcquire(
 	if a.Rate, err = ReadRate(q.Rate); err != nil {
 		return a, err
 	}
-	if err := q.applyDeprecated(&a); err != nil {
-		return a, err
-	}
 	return a, policies.CheckAttributes(q.Attributes)
 }
 
@@ -175,8 +171,7 @@ func TTLOf(ttl *Duration, who *auth.Principal) (time.Duration, error) {
 	return engine.Never, nil
 }
 
-// CallHeader has the two fields of attempt in a REST request, as in "Permitd-Call: k3v9 2". They are in a header
-// because older servers ignore an unknown header, but refuse an unknown field.
+// CallHeader has the two fields of attempt in a REST request, as in "Permitd-Call: k3v9 2".
 const CallHeader = "Permitd-Call"
 
 // attempt identifies one try of a call, which is an acquire together with all its retries. Attempts are numbered, so

@@ -3,7 +3,7 @@
 // the state of a running server, and it changes nothing.
 //
 // "make openapi" writes the API documents from the comments and tags of these types, so a field's comment is written
-// for users. Every exported field is public for ever. A type that only one handler uses stays with that handler.
+// for users. Every exported field is public API. A type that only one handler uses stays with that handler.
 //
 //	acquire.go, consume.go  requests for permits, which become an engine.Acquire
 //	leases.go               grants, releases, renewals, and the lists of leases and waiters
@@ -16,7 +16,6 @@
 //	refusals.go, guide.go   why a request got no permit, and which call a wrong guess may have meant
 //	redact.go               what a token may not see
 //	presenter.go            the answers that depend on the server's state
-//	deprecated.go           the fields that only the clients of release 0.1 need
 package api
 
 import (

@@ -45,7 +45,8 @@ type Definition struct {
 	// Why you pause the semaphore. Send it together with `paused`. Answers have the reason in `pause`.
 	PauseReason string `json:"pause_reason,omitempty" maxLength:"200"`
 	Limits
-	deprecatedDefinition
+	// The head start in the queue that one point of priority gives, up to `24h`. Default: `10s`.
+	PriorityStep Lifetime `json:"priority_step,omitempty" swaggertype:"string"`
 
 	// pausedGiven is true if the body of a PATCH has the field "paused", even with an unchanged value.
 	pausedGiven bool
@@ -72,28 +73,27 @@ type Binding struct {
 	// Only for `policy` in a PATCH, which then keeps the other policies. `first` and `last` add this policy to the
 	// list, `same` changes it in its place, and `remove` removes it.
 	Step string `json:"step,omitempty" enums:"first,last,same,remove"`
-	deprecatedBinding
 }
 
 // DefinitionOf converts a stored definition. The result shares no memory with d, so a PATCH may be decoded into it.
 func DefinitionOf(d *engine.Definition) Definition {
 	return Definition{
-		Limit:                Amount(d.Limit),
-		TTL:                  Lifetime(d.TTL),
-		TTLMax:               Lifetime(d.TTLMax),
-		MaxWaiters:           Amount(d.MaxWaiters),
-		MinHold:              Duration(d.MinHold),
-		HoldMax:              Duration(d.HoldMax),
-		ExpiresIn:            Duration(d.ExpiresIn),
-		Paused:               d.Paused,
-		ShareBy:              d.ShareBy,
-		ShareMax:             d.ShareMax,
-		Limits:               limitsOf(d.Limits),
-		ObserveOnly:          d.ObserveOnly,
-		Policy:               bindingOf(&d.Policy),
-		Shadow:               bindingOf(&d.Shadow),
-		Description:          d.Description,
-		deprecatedDefinition: deprecatedDefinition{Lifetime(d.PriorityStep)},
+		Limit:        Amount(d.Limit),
+		TTL:          Lifetime(d.TTL),
+		TTLMax:       Lifetime(d.TTLMax),
+		MaxWaiters:   Amount(d.MaxWaiters),
+		MinHold:      Duration(d.MinHold),
+		HoldMax:      Duration(d.HoldMax),
+		ExpiresIn:    Duration(d.ExpiresIn),
+		Paused:       d.Paused,
+		ShareBy:      d.ShareBy,
+		ShareMax:     d.ShareMax,
+		Limits:       limitsOf(d.Limits),
+		ObserveOnly:  d.ObserveOnly,
+		Policy:       bindingOf(&d.Policy),
+		Shadow:       bindingOf(&d.Shadow),
+		Description:  d.Description,
+		PriorityStep: Lifetime(d.PriorityStep),
 	}
 }
 
@@ -238,9 +238,6 @@ func convertNames[To, From ~string](names []From) (out []To) {
 // Convert turns the definition of a request into the engine's. It drops a shadow policy that has the same name, version
 // and configuration as the enforced policy, since there would be nothing to compare.
 func (d *Definition) Convert() (engine.Definition, error) {
-	if err := d.applyDeprecated(); err != nil {
-		return engine.Definition{}, err
-	}
 	if err := d.normalizeChain(); err != nil {
 		return engine.Definition{}, err
 	}

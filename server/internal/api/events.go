@@ -51,8 +51,6 @@ type Event struct {
 	Action string `json:"action,omitempty" enums:"uploaded,uploaded_inactive,switched"`
 	// The version that was active before a `policy_put`. It is left out for a new policy and for an inactive upload.
 	PreviousSHA256 string `json:"previous_sha256,omitempty"`
-
-	Generation int64 `json:"generation,omitempty"` // Deprecated. Use `rev`.
 }
 
 // PreviousPolicy is the policy that a semaphore or a template had before a change.

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -62,7 +63,17 @@ type Grant struct {
 	// True if a semaphore that only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
 	Report
-	deprecatedLease
+
+	// The same as in `permits`. A lease of several semaphores leaves it out.
+	Semaphore string `json:"semaphore,omitempty"`
+	// The same as in `permits`. A lease of several semaphores leaves it out.
+	Requested int `json:"requested,omitempty"`
+	// The same as in `permits`. A lease of several semaphores leaves it out.
+	Weight int `json:"weight,omitempty"`
+	// The numbers of the permits, as ranges. A lease of several semaphores leaves it out.
+	Slots string `json:"slots,omitempty" example:"0-3,7"`
+	// True if the lease had been granted before this request, as for a retry with the same `key` or an `attach`.
+	Replayed bool `json:"replayed" validate:"optional"`
 }
 
 // LeasePermits are the permits of one semaphore in a lease.
@@ -90,15 +101,22 @@ type LeasePermits struct {
 // GrantOf converts a lease for its holder. The result has the lease string, so nobody else may see it.
 func GrantOf(l *engine.Lease) Grant {
 	result := Grant{
-		Lease:           l.Secret,
-		ID:              l.ID,
-		Permits:         permitsOf(l.Permits),
-		Fence:           l.Fence,
-		Holder:          l.Holder.Name,
-		ClockMS:         l.Clock.Milliseconds(),
-		OverLimit:       l.OverLimit,
-		Report:          reportOf(l.Report),
-		deprecatedLease: deprecatedLeaseOf(l),
+		Lease:     l.Secret,
+		ID:        l.ID,
+		Permits:   permitsOf(l.Permits),
+		Fence:     l.Fence,
+		Holder:    l.Holder.Name,
+		ClockMS:   l.Clock.Milliseconds(),
+		OverLimit: l.OverLimit,
+		Report:    reportOf(l.Report),
+		Replayed:  l.Replayed || l.Attach > 1, // Attach grows each time that the lease moves to another caller.
+	}
+	if len(l.Permits) == 1 {
+		p := &l.Permits[0]
+		result.Semaphore = p.Semaphore
+		result.Requested = p.Requested
+		result.Weight = p.Weight
+		result.Slots = slotRanges(p)
 	}
 	if l.TTL != engine.Never {
 		result.TTLMS = l.TTL.Milliseconds()
@@ -106,6 +124,13 @@ func GrantOf(l *engine.Lease) Grant {
 		result.RenewAfterMS = l.RenewAfter.Milliseconds()
 	}
 	return result
+}
+
+func slotRanges(p *engine.Permits) string {
+	if p.Weight == 1 && len(p.Slots) == 1 {
+		return strconv.Itoa(p.Slots[0].First) // This is the usual case, and Itoa does not allocate below 100.
+	}
+	return p.Slots.String()
 }
 
 func permitsOf(list []engine.Permits) []LeasePermits {
@@ -152,25 +177,14 @@ type Released struct {
 	Weight int `json:"weight"`
 	// Sentences about the parts of `used` and `backoff` that were ignored.
 	Warnings []string `json:"warnings,omitempty"`
-	deprecatedReleased
 }
 
 // ReleasedOf returns the answer to a release.
 func ReleasedOf(r engine.Released) Released {
 	if r.Weight > 0 {
-		return Released{
-			ID:                 r.ID,
-			State:              "held",
-			Weight:             r.Weight,
-			deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()},
-		}
+		return Released{ID: r.ID, State: "held", Weight: r.Weight}
 	}
-	return Released{
-		ID:                 r.ID,
-		State:              "released",
-		Warnings:           reportOf(r.Report).Warnings,
-		deprecatedReleased: deprecatedReleased{r.Cooling.Milliseconds()},
-	}
+	return Released{ID: r.ID, State: "released", Warnings: reportOf(r.Report).Warnings}
 }
 
 // LeaseInfo is a lease, as lists show it.
@@ -211,7 +225,6 @@ type LeaseInfo struct {
 	Share string `json:"share,omitempty"`
 	// True if a semaphore that only observes would have held the request back.
 	OverLimit bool `json:"over_limit,omitempty"`
-	DeprecatedLeaseInfo
 }
 
 // LeaseInfoOf returns what the token may see of a lease.
@@ -241,7 +254,7 @@ func LeaseInfoOf(l *engine.LeaseInfo, who *auth.Principal) LeaseInfo {
 	if l.EndsIn != engine.Never {
 		result.EndsInMS = new(l.EndsIn.Milliseconds())
 	}
-	return VisibleLease(result.withDeprecated(l), who)
+	return VisibleLease(result, who)
 }
 
 // WaiterInfo is a request in the queue, as lists show it.
@@ -278,7 +291,6 @@ type WaiterInfo struct {
 	Cost map[string]int64 `json:"cost,omitempty"`
 	// The semaphore that keeps the request waiting, if your token may read it.
 	BlockedAt string `json:"blocked_at,omitempty"`
-	DeprecatedWaiter
 }
 
 // WaiterInfoOf converts a waiter that has ahead others before it. Pass the result through VisibleWaiter.
@@ -288,22 +300,21 @@ func WaiterInfoOf(waiter *engine.WaiterInfo, ahead int) WaiterInfo {
 		permits[want.Semaphore] = want.Weight
 	}
 	return WaiterInfo{
-		ID:               waiter.ID,
-		FirstID:          waiter.FirstID,
-		Ahead:            ahead,
-		Permits:          permits,
-		Holder:           waiter.Holder.Name,
-		Principal:        waiter.Holder.Principal,
-		Address:          waiter.Holder.Address,
-		Via:              waiter.Holder.Via,
-		Priority:         waiter.Priority,
-		Promoted:         waiter.Promoted,
-		WaitedMS:         waiter.Waited.Milliseconds(),
-		Away:             waiter.Away,
-		StayMS:           (waiter.StaysFor + time.Millisecond - 1).Milliseconds(),
-		Share:            waiter.Share,
-		Cost:             waiter.Cost,
-		BlockedAt:        waiter.BlockedAt,
-		DeprecatedWaiter: deprecatedWaiterOf(waiter),
+		ID:        waiter.ID,
+		FirstID:   waiter.FirstID,
+		Ahead:     ahead,
+		Permits:   permits,
+		Holder:    waiter.Holder.Name,
+		Principal: waiter.Holder.Principal,
+		Address:   waiter.Holder.Address,
+		Via:       waiter.Holder.Via,
+		Priority:  waiter.Priority,
+		Promoted:  waiter.Promoted,
+		WaitedMS:  waiter.Waited.Milliseconds(),
+		Away:      waiter.Away,
+		StayMS:    (waiter.StaysFor + time.Millisecond - 1).Milliseconds(),
+		Share:     waiter.Share,
+		Cost:      waiter.Cost,
+		BlockedAt: waiter.BlockedAt,
 	}
 }

@@ -136,7 +136,11 @@ type (
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
 		// `unfinished`, `stay` and `rate` the server supports.
 		Features []string `json:"features"`
-		DeprecatedWelcome
+		// An id that differs for each start of a server.
+		Replica string `json:"replica,omitempty"`
+		// The limits of the connection: `frame_bytes` for a frame, `requests` and `watches` at a time, and `wait_ms`
+		// for a request's wait.
+		Limits map[string]int64 `json:"limits,omitempty"`
 	}
 	WaitingMessage struct {
 		// The type of the message.
@@ -145,7 +149,7 @@ type (
 		Ref string `json:"ref,omitempty"`
 		// How many requests are ahead of yours. With `share_by`, only those of your tenant count.
 		Ahead int `json:"ahead"`
-		// How many earlier requests of all tenants wait. It is missing while the leader runs a release before 0.8.
+		// How many earlier requests of all tenants wait.
 		AheadTotal *int `json:"ahead_total,omitempty"`
 		// Send this value if you have to ask again, to get your position back even after a restart of the server.
 		Place string `json:"place,omitempty"`
@@ -190,7 +194,6 @@ type (
 		ClockMS int64 `json:"clock_ms"`
 		// Why your `renew` has not extended the lease, or has not set the TTL that you asked for.
 		Warnings []string `json:"warnings,omitempty"`
-		deprecatedRenewed
 	}
 	LostMessage struct {
 		// The type of the message.
@@ -201,7 +204,6 @@ type (
 		Reason string `json:"reason" enums:"expired,released,broken,moved,deleted"`
 		// The reason that the operator gave, if there is one.
 		Detail string `json:"detail,omitempty"`
-		deprecatedLost
 	}
 	CancelledMessage struct {
 		Type string `json:"type"` // The type of the message.
@@ -209,7 +211,8 @@ type (
 		Of   string `json:"of"`   // The `ref` of the request that was withdrawn.
 		// Why nothing was withdrawn, if your message named no request.
 		Warnings []string `json:"warnings,omitempty"`
-		DeprecatedCancelled
+		// The request's state when it was withdrawn. In every case, the request holds nothing now.
+		Was string `json:"was,omitempty" enums:"waiting,granted,unknown"`
 	}
 	PongMessage struct {
 		// The type of the message.
@@ -267,7 +270,6 @@ type StateMessage struct {
 	Events []Event `json:"events,omitempty"`
 	// The names of semaphores and policies, and the ids of leases and waiters, that have left the topic.
 	Gone []string `json:"gone,omitempty"`
-	deprecatedState
 }
 
 // ErrorMessage answers a message that is not valid. Nothing else changes: the connection and its leases stay.
@@ -306,5 +308,5 @@ func RenewedOf(messageType, ref, id string, l *engine.Lease) RenewedMessage {
 		ID:         id,
 		ValidityMS: l.Validity.Milliseconds(),
 		ClockMS:    l.Clock.Milliseconds(),
-	}.withDeprecated()
+	}
 }

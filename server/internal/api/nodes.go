@@ -41,7 +41,6 @@ type Node struct {
 	Behind int `json:"behind"`
 	// How long the node's last answer took, in milliseconds.
 	LatencyMS float64 `json:"latency_ms"`
-	DeprecatedNode
 }
 
 // UnusableFile is a file that has changed since its server started, so that the server cannot use it.

@@ -25,6 +25,17 @@ const (
 	stepRemove = "remove"
 )
 
+// UnmarshalJSONFrom also accepts a list of bindings, which becomes a chain.
+func (b *Binding) UnmarshalJSONFrom(in *jsontext.Decoder) error {
+	if in.PeekKind() == '[' {
+		list, err := in.ReadValue() // Definition.normalizeChain checks the list.
+		*b = Binding{Name: policies.ChainName, Config: string(list)}
+		return err
+	}
+	type fields Binding
+	return json.UnmarshalDecode(in, (*fields)(b))
+}
+
 // stepList is the list of a request.
 type stepList []engine.Binding
 
@@ -37,8 +48,8 @@ func (l *stepList) UnmarshalJSONFrom(in *jsontext.Decoder) error {
 		switch {
 		case len(*l) == policies.StepsMax:
 			return params.ValueError(fmt.Sprintf("a list of at most %d policies", policies.StepsMax))
-		case step.Step != "" || step.Mode != "":
-			return params.ValueError("a list whose items have neither step nor mode")
+		case step.Step != "":
+			return params.ValueError("a list whose items have no field step")
 		}
 		*l = append(*l, step.toEngine())
 	}
@@ -87,8 +98,8 @@ func isEnforced(shadow, policy engine.Binding) bool {
 	return policy.Name == shadow.Name && policy.Version == shadow.Version && policy.Config == shadow.Config
 }
 
-// unmarshalPatch decodes a patch into d. If d has a list, a patch that names one policy needs the field step. An older
-// leader refuses that field, whereas it would take the patch without it to replace the whole list.
+// unmarshalPatch decodes a patch into d. If d has a list, a patch that names one policy needs the field step.
+// Without it, the patch could also mean to replace the whole list.
 func (d *Definition) unmarshalPatch(patch []byte) error {
 	before := d.Policy.toEngine()
 	var given struct {
@@ -108,7 +119,7 @@ func (d *Definition) unmarshalPatch(patch []byte) error {
 		d.Policy = nil // A whole list keeps no setting of a single policy.
 	case before.IsChain():
 		return BadRequest("policy.step", "there are several policies (%s): send the whole list, or the name of one "+
-			"with policy.step, as `permitd policy bind` does from release 0.16 on", policyNames(before))
+			"with policy.step, as `permitd policy bind` does", policyNames(before))
 	}
 	return params.Unmarshal(patch, d)
 }
@@ -126,8 +137,8 @@ func (d *Definition) patchStep(patch []byte, given *Binding) error {
 	switch {
 	case !adds && given.Step != stepSame && given.Step != stepRemove:
 		return BadRequest("policy.step", "policy.step must be first, last, same or remove")
-	case given.Name == "" || given.Mode != "":
-		return BadRequest("policy.name", "policy.step needs policy.name, and cannot be combined with policy.mode")
+	case given.Name == "":
+		return BadRequest("policy.name", "policy.step needs policy.name")
 	case at < 0 && given.Step == stepRemove:
 		return BadRequest("policy.name", "%.200s is not among the policies (%s)", given.Name, policyNames(before))
 	case at < 0 && given.Step == stepSame:

@@ -116,13 +116,7 @@ func (pr *Presenter) MessageOf(e *engine.Event, ref, id string) any {
 	case e.Failed != nil:
 		return pr.RefusalOf(ref, e.Failed)
 	}
-	return LostMessage{
-		Type:           TypeLost,
-		ID:             id,
-		Reason:         e.Lost,
-		Detail:         e.Reason,
-		deprecatedLost: deprecatedLost{e.Semaphore},
-	}
+	return LostMessage{Type: TypeLost, ID: id, Reason: e.Lost, Detail: e.Reason}
 }
 
 // RefusalOf returns the message about an error. Its type is "error" if the client's message was invalid, and otherwise
@@ -135,7 +129,7 @@ func (pr *Presenter) RefusalOf(ref string, err error) any {
 	if p.Kind == KindBadRequest {
 		return ErrorMessage{Type: TypeError, Ref: ref, Kind: p.Kind, Detail: p.Detail, Field: p.Field}
 	}
-	return RefusedMessage{Type: TypeRefused, Ref: ref, Problem: p}.withDeprecatedLimit()
+	return RefusedMessage{Type: TypeRefused, Ref: ref, Problem: p}
 }
 
 // WithDenials adds what the engine does not know of a semaphore: whether it denies everybody.

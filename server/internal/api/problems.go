@@ -27,8 +27,8 @@ type Problem struct {
 	Detail string `json:"detail,omitempty"`
 	// The parameter that is wrong.
 	Field string `json:"field,omitempty"`
-	// True if your change may have been applied in spite of this error, so check before you repeat it. A proxy and a
-	// server before 0.16 never send this field.
+	// True if your change may have been applied in spite of this error, so check before you repeat it. A proxy never
+	// sends this field.
 	MayBeApplied bool `json:"may_be_applied,omitempty"`
 
 	// The semaphore that the error is about.
@@ -42,6 +42,12 @@ type Problem struct {
 	Reason string `json:"reason,omitempty"`
 	// Send this value as `place` with your next request, within ten minutes, to get your position in the queue back.
 	Place string `json:"place,omitempty"`
+	// With `place`, for how many milliseconds a `key` keeps your position in the queue.
+	PlaceKeptMS int64 `json:"place_kept_ms,omitempty"`
+	// With `weight_exceeds_limit`, how many permits you asked for.
+	Requested int `json:"requested,omitempty"`
+	// With `weight_exceeds_limit`, how many permits the request would take.
+	Weight int `json:"weight,omitempty"`
 	// With `internal`, the id under which the server's log has the cause.
 	RequestID string `json:"request_id,omitempty"`
 	// The same as `detail`, for clients of FleetLock.
@@ -57,7 +63,8 @@ type Problem struct {
 	// Refusal is set for invalid_module.
 	*policies.Refusal
 
-	deprecatedProblem
+	// Type names the kind as a URI reference. On the lease channel, the message's own field "type" hides it.
+	Type string `json:"type,omitempty" swaggerignore:"true"`
 
 	cause error
 }
@@ -70,6 +77,14 @@ func (p *Problem) Error() string {
 }
 
 func (p *Problem) Unwrap() error { return p.cause }
+
+// SetPlace tells the client how to get its position in the queue back. It does nothing if place is empty.
+func (p *Problem) SetPlace(place string) {
+	if place != "" {
+		p.Place = place
+		p.PlaceKeptMS = semaphore.PlaceKept.Milliseconds()
+	}
+}
 
 // Kinds of errors of the server. Errors of the engine and of policies have their own.
 const (
@@ -141,11 +156,6 @@ var statuses = map[string]int{
 	KindNoLeader:             http.StatusServiceUnavailable,
 	KindDraining:             http.StatusServiceUnavailable,
 	KindTooManyConnections:   http.StatusServiceUnavailable,
-
-	// Only for requests of deprecated.go.
-	"definition_conflict": http.StatusConflict,
-	"not_needed":          http.StatusConflict,
-	"bad_ticket":          http.StatusUnprocessableEntity,
 }
 
 // Kinds returns all kinds of errors, sorted.
@@ -155,7 +165,7 @@ func Kinds() []string { return slices.Sorted(maps.Keys(statuses)) }
 func StatusOf(kind string) int { return statuses[kind] }
 
 // adviceByKind says what to do about each kind of error whose own texts do not say so. The advice goes at the end of
-// the detail, because clients of earlier releases match the beginning of some details.
+// the detail, because clients match the beginning of some details.
 var adviceByKind = map[string]string{
 	KindUnauthenticated:      "an operator can issue a token with `permitd token new`",
 	"denied_by_policy":       "`permitd policy log POLICY` shows the decision",
@@ -192,7 +202,7 @@ func NewProblem(kind, format string, args ...any) *Problem {
 	if advice := adviceByKind[kind]; advice != "" {
 		detail = strings.TrimPrefix(detail+"; "+advice, "; ")
 	}
-	return &Problem{Title: http.StatusText(status), Status: status, Kind: kind, Detail: detail}
+	return &Problem{Title: http.StatusText(status), Status: status, Kind: kind, Detail: detail, Type: "/problems#" + kind}
 }
 
 // BadRequest returns the problem for a client's mistake. field names the wrong parameter, and may be empty.
@@ -227,7 +237,6 @@ func problemOfEngine(e *engine.Error) *Problem {
 	p.Burst = e.Burst
 	p.Requested = e.Requested
 	p.Weight = e.Weight
-	p.exceeded = e.Limit
 	if kind == semaphore.ErrLimitMismatch.Kind {
 		p.Yours, p.Existing = e.Yours, e.Limit
 	}

@@ -27,7 +27,7 @@ func TestEveryKindOfRefusalHasAWayOut(t *testing.T) {
 		KindInvalidDefinition, KindInvalidModule, KindNoPermit, KindTooManyRequests, KindInternal, KindDraining,
 		KindTooManyConnections, KindFleetLockFull, "unknown_semaphore", "unknown_policy", "limit_mismatch",
 		"semaphore_in_use", "too_many_policies", "upgrade_required", "lease_revoked", "weight_exceeds_limit",
-		"key_reused", "nodes_full", "machine_busy", "definition_conflict", "not_needed", "bad_ticket", "policy_in_use",
+		"key_reused", "nodes_full", "machine_busy", "policy_in_use",
 	}
 	for kind := range statuses {
 		detail := problemOfEngine(&engine.Error{Kind: kind, Detail: "it failed"}).Detail
@@ -199,24 +199,11 @@ func TestEveryKindOfErrorIsDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	upgradeGuide, err := os.ReadFile("../../../deploy/upgrade/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, deprecated, _ := strings.Cut(string(upgradeGuide), "### Deprecated, and still working")
 	for kind, status := range statuses {
 		_, row, _ := strings.Cut(string(page), fmt.Sprintf("\n| %d |", status))
 		row, _, _ = strings.Cut(row, "\n")
-		switch kind {
-		case KindFleetLockFull:
-		case "definition_conflict", "not_needed", "bad_ticket": // Only deprecated fields and routes give these.
-			if !strings.Contains(deprecated, "`"+kind+"`") {
-				t.Errorf("%s is not among the deprecated names in deploy/upgrade/README.md", kind)
-			}
-		default:
-			if !strings.Contains(row, "`"+kind+"`") {
-				t.Errorf("%d %s is not in web/docs/api.md", status, kind)
-			}
+		if kind != KindFleetLockFull && !strings.Contains(row, "`"+kind+"`") {
+			t.Errorf("%d %s is not in web/docs/api.md", status, kind)
 		}
 	}
 }

@@ -52,10 +52,9 @@ func NoPermit(r *engine.Refusal) *Problem {
 	}
 	p.Detail = withRefusalAdvice(p.Detail, r)
 	p.Semaphore = r.Semaphore
-	p.Place = r.Place
+	p.SetPlace(r.Place)
 	p.Obstacle = obstacleOf(r.Obstacle)
 	p.Report = reportOf(r.Report)
-	p.deprecatedProblem = deprecatedProblemOf(p)
 	p.Busy = &Busy{
 		Limit:        r.Limit,
 		InUse:        r.InUse,
@@ -82,11 +81,10 @@ type Busy struct {
 	Waiting      int   `json:"waiting"`        // With `no_permit`, how many requests wait.
 	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests of your tenant were ahead.
 	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
-	// With `no_permit`, how many requests of all tenants came before yours. It is left out if the leader runs a release
-	// before 0.17.
+	// With `no_permit`, how many requests of all tenants came before yours.
 	AheadTotal *int `json:"ahead_total,omitempty"`
 	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you
-	// sent no `stay`, or if the leader runs a release before 0.16, which ignores `stay`.
+	// sent no `stay`.
 	StayMS int64 `json:"stay_ms,omitempty"`
 	// With `no_permit`, the oldest lease that was in the way. It is left out unless your token may list the
 	// semaphore's leases. It is also left out for `consume`, and if no held lease was the cause.

@@ -64,7 +64,6 @@ type SemaphoreStatus struct {
 	// Set if the semaphore has kept a limit or a rate from a declaration or a template, and its waiters name another.
 	Unadopted *Unadopted `json:"unadopted,omitempty"`
 	LimitsStatus
-	DeprecatedStatus
 } //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
 
 // SemaphoreOf converts a semaphore. The result has nothing that a token for that semaphore may not see.
@@ -78,22 +77,21 @@ func SemaphoreOf(s *engine.Semaphore) Semaphore {
 		ChangedBy:  s.ChangedBy,
 		Definition: DefinitionOf(&s.Definition),
 		Status: SemaphoreStatus{
-			InUse:            st.InUse,
-			Cooling:          st.Cooling,
-			Available:        st.Available,
-			OverCommitted:    st.OverCommitted,
-			Leases:           st.Leases,
-			Uncollected:      st.Uncollected,
-			Waiting:          st.Waiting,
-			OldestWaitMS:     st.OldestWait.Milliseconds(),
-			NextEndMS:        st.NextEnd.Milliseconds(),
-			GrantedTotal:     st.GrantedTotal,
-			RestingMS:        st.Resting.Milliseconds(),
-			Stalled:          st.Stalled,
-			LimitsStatus:     LimitsStatusOf(s),
-			Pause:            PauseOf(&s.Definition),
-			Unadopted:        unadoptedOf(s),
-			DeprecatedStatus: DeprecatedStatus{st.NextEnd.Milliseconds(), st.Resting.Milliseconds()},
+			InUse:         st.InUse,
+			Cooling:       st.Cooling,
+			Available:     st.Available,
+			OverCommitted: st.OverCommitted,
+			Leases:        st.Leases,
+			Uncollected:   st.Uncollected,
+			Waiting:       st.Waiting,
+			OldestWaitMS:  st.OldestWait.Milliseconds(),
+			NextEndMS:     st.NextEnd.Milliseconds(),
+			GrantedTotal:  st.GrantedTotal,
+			RestingMS:     st.Resting.Milliseconds(),
+			Stalled:       st.Stalled,
+			LimitsStatus:  LimitsStatusOf(s),
+			Pause:         PauseOf(&s.Definition),
+			Unadopted:     unadoptedOf(s),
 		},
 	}
 }

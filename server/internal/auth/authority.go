@@ -181,8 +181,8 @@ func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
 	return signedPrefix + encode(text) + "." + encode(signature), nil
 }
 
-// Fits reports whether a string that Sign has made is short enough for a token. A leader before 0.18 has the same
-// limit for the signature of a forwarded request.
+// Fits reports whether a string that Sign has made is short enough for a token.
+// The signature of a forwarded request has the same limit.
 func Fits(signed string) bool { return len(signed) <= signedBytesMax }
 
 // SemaphoresHash returns a hash of the principal's list of semaphores, for Authority.SemaphoresByHash.

@@ -46,7 +46,7 @@ type Principal struct {
 	// For has the method and URI of a forwarded request. The signature is valid only for that request.
 	For string `json:"for,omitempty"`
 
-	// The next four fields belong to a signed token. The tokens of release 0.3 have only Expires.
+	// The next four fields belong to a signed token. A token that was issued by release 0.3 has only Expires.
 
 	// Expires is a time on the leader's clock, which stands still during downtime and goes back in a restore.
 	Expires time.Duration `json:"expires,omitempty"`

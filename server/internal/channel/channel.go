@@ -169,7 +169,6 @@ func (c *channel) handleDisconnect(err error) {
 	c.leases = nil
 	c.mu.Unlock()
 
-	c.hub.metrics.Closed(closeCode(serverReason, err))
 	c.unwatchAll()
 	cause := c.causeOfDisconnect(serverReason, err)
 	for _, r := range requests {
@@ -198,19 +197,4 @@ func (c *channel) awaitWriter() {
 	for c.writing {
 		c.writerProgress.Wait()
 	}
-}
-
-// closeCode returns the close code for the metrics: that of the server's reason, or else the one that the client sent.
-func closeCode(reason *closeReason, err error) int {
-	if reason != nil {
-		return reason.code
-	}
-	// Clients could make up thousands of other codes.
-	if e, ok := errors.AsType[*websocket.CloseError](err); ok && e.Code <= websocket.CloseTLSHandshake {
-		return e.Code
-	}
-	if isRejectedCloseFrame(err) {
-		return websocket.CloseProtocolError // Package websocket has answered with this code.
-	}
-	return websocket.CloseAbnormalClosure
 }

@@ -101,16 +101,25 @@ func (c *channel) read() {
 	}
 }
 
+// announcedLimits are the limits of a connection, as the message "welcome" names them.
+var announcedLimits = map[string]int64{
+	"frame_bytes": MessageBytesMax,
+	"requests":    requestsMax,
+	"watches":     watchesMax,
+	"wait_ms":     api.WaitMaxHeld.Milliseconds(),
+}
+
 func (c *channel) sendWelcome() {
 	who := c.who.Load()
 	c.send(api.WelcomeMessage{
-		Type:              api.TypeWelcome,
-		Version:           c.hub.version,
-		Principal:         who.Name,
-		Scopes:            who.Scopes,
-		AliveMS:           httpio.AliveAfter.Milliseconds(),
-		Features:          api.Features,
-		DeprecatedWelcome: c.hub.deprecatedWelcome(),
+		Type:      api.TypeWelcome,
+		Version:   c.hub.version,
+		Principal: who.Name,
+		Scopes:    who.Scopes,
+		AliveMS:   httpio.AliveAfter.Milliseconds(),
+		Features:  api.Features,
+		Replica:   c.hub.serverID,
+		Limits:    announcedLimits,
 	})
 }
 
@@ -145,7 +154,6 @@ func (c *channel) handleWithBackpressure(text []byte) {
 		c.writerProgress.Wait()
 	}
 	c.mu.Unlock()
-	c.hub.metrics.Received()
 	c.handle(text)
 	c.awaitTurn()
 }
@@ -308,7 +316,6 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 		}
 		buf.Reset()
 	}
-	c.hub.metrics.Sent(len(queue))
 	if ping {
 		if err := c.conn.WriteMessage(websocket.PingMessage, nil); err != nil {
 			return err

@@ -54,7 +54,6 @@ import (
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
-	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/watch"
 )
 
@@ -66,12 +65,11 @@ type Config struct {
 	Auth           *auth.Authority
 	Presenter      *api.Presenter
 	// Topics serves the watches.
-	Topics  *watch.Topics
-	Metrics *monitor.Monitor
+	Topics *watch.Topics
 	// Buffers limits each user's memory for large messages.
 	Buffers        *admission.Buffers
 	TrustedProxies httpio.TrustedProxies
-	// Version is the release that the message "welcome" reports, and ServerID its deprecated field "replica".
+	// Version is the release that the message "welcome" reports, and ServerID its field "replica".
 	Version, ServerID string
 	// Draining ends when the server begins to shut down.
 	Draining context.Context
@@ -89,7 +87,6 @@ type Hub struct {
 	auth           *auth.Authority
 	presenter      *api.Presenter
 	topics         *watch.Topics
-	metrics        *monitor.Monitor
 	buffers        *admission.Buffers
 	trustedProxies httpio.TrustedProxies
 	version        string
@@ -121,7 +118,6 @@ func New(cfg Config) *Hub {
 		auth:           cfg.Auth,
 		presenter:      cfg.Presenter,
 		topics:         cfg.Topics,
-		metrics:        cfg.Metrics,
 		buffers:        cfg.Buffers,
 		trustedProxies: cfg.TrustedProxies,
 		version:        cfg.Version,

@@ -20,7 +20,6 @@ import (
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/httpio"
-	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/watch"
 )
 
@@ -68,7 +67,6 @@ func newTestHubAt(t *testing.T, l net.Listener, dial apitest.DialFunc, entries .
 		Auth:      authority,
 		Presenter: apitest.PresenterOf(authority),
 		Topics:    watch.New(t.Context(), watch.Config{Auth: authority, Router: noEvents, Draining: draining}),
-		Metrics:   monitor.New(monitor.Config{}),
 		Buffers:   buffers,
 		Draining:  draining,
 	})

@@ -68,8 +68,6 @@ type channelRequest struct {
 	wants []engine.Want
 	// grace is how long the lease lives on after the client has closed the connection.
 	grace time.Duration
-	// semaphore is the name as the client gave it.
-	semaphore string
 	// callID is the id that all attempts of one acquire share, or "" if the client sent none.
 	callID string
 
@@ -130,19 +128,18 @@ func (c *channel) acquire(m *api.AcquireMessage) error {
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
 	r := &channelRequest{
-		state:     stateWaiting,
-		ref:       m.Ref,
-		wants:     acquire.Wants,
-		semaphore: m.Semaphore,
-		callID:    m.Call,
-		grace:     time.Duration(m.Grace),
+		state:  stateWaiting,
+		ref:    m.Ref,
+		wants:  acquire.Wants,
+		callID: m.Call,
+		grace:  time.Duration(m.Grace),
 	}
 	if err := c.register(r); err != nil {
 		return err
 	}
 	const autoRenew = true
 	onEvent := func(e engine.Event) { c.handleEvent(r, e) }
-	r.inEngine = c.hub.requestPermits(context.Background(), acquire, m.Place, autoRenew, m.DeprecatedErrors(onEvent))
+	r.inEngine = c.hub.requestPermits(context.Background(), acquire, m.Place, autoRenew, onEvent)
 	return nil
 }
 
@@ -177,11 +174,10 @@ func (c *channel) attach(m *api.AttachMessage) error {
 		return err
 	}
 	r := &channelRequest{
-		state:     stateWaiting,
-		ref:       m.Ref,
-		semaphore: m.Semaphore,
-		callID:    m.Call,
-		grace:     time.Duration(m.Grace),
+		state:  stateWaiting,
+		ref:    m.Ref,
+		callID: m.Call,
+		grace:  time.Duration(m.Grace),
 	}
 	if err := c.register(r); err != nil {
 		return err
@@ -296,7 +292,7 @@ func (c *channel) release(m *api.ReleaseMessage) error {
 		}
 		usage := m.Usage()
 		usage.Unfinished = m.Unfinished
-		c.hub.engine.ReleaseCallThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, m.Call, m.Keep, usage, onReleased)
+		c.hub.engine.ReleaseCallThen("", m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
 }
 
@@ -319,7 +315,7 @@ func (c *channel) renew(m *api.RenewMessage) error {
 		return api.BadRequest("ttl", "ttl must not be 0 here: the lease lives as long as the connection; leave ttl out")
 	}
 	return c.answerAfterCommit(m.Ref, func(answer func(any, error)) {
-		c.hub.engine.RenewThen(c.semaphoreOfLegacyLease(m.Lease), m.Lease, ttl, func(l engine.Lease, err error) {
+		c.hub.engine.RenewThen("", m.Lease, ttl, func(l engine.Lease, err error) {
 			renewed := api.RenewedOf(api.TypeRenewed, m.Ref, l.ID, &l)
 			renewed.Warnings = api.RenewalWarnings(&l, ttl)
 			answer(renewed, err)
@@ -372,14 +368,13 @@ func (c *channel) cancel(m *api.CancelMessage) error {
 		r.inEngine.Withdraw()
 	}
 	c.mu.Lock()
+	cancelled := api.CancelledMessage{Type: api.TypeCancelled, Ref: m.Ref, Of: m.Of, Was: "unknown"}
 	if r != nil {
+		cancelled.Was = "waiting"
+		if r.granted() {
+			cancelled.Was = "granted"
+		}
 		c.forget(r)
-	}
-	cancelled := api.CancelledMessage{
-		Type:                api.TypeCancelled,
-		Ref:                 m.Ref,
-		Of:                  m.Of,
-		DeprecatedCancelled: deprecatedCancelledOf(r),
 	}
 	c.mu.Unlock()
 	if m.Of == "" && m.Call == "" {

@@ -27,6 +27,5 @@ func UnderstandsRevoke(r *http.Request) bool {
 // AsBroken turns a revocation, which asks a holder to stop, into the loss of the lease, for a client that does not
 // understand "revoked". The permits stay taken all the same.
 func AsBroken(revoked *engine.Lease) engine.Event {
-	name := revoked.Permits[0].Semaphore
-	return engine.Event{Lost: semaphore.EndBroken, Reason: revoked.RevokeReason, Semaphore: name}
+	return engine.Event{Lost: semaphore.EndBroken, Reason: revoked.RevokeReason}
 }

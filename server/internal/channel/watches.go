@@ -20,9 +20,7 @@ func (c *channel) watch(m *api.WatchMessage) error {
 	if err != nil {
 		return err
 	}
-	// The old layout doubles each message. A client that understands "revoked" is newer than 0.1, and does not need it.
-	oldLayout := !c.revocable
-	w, err := c.hub.topics.NewWatch(c, who, m, oldLayout)
+	w, err := c.hub.topics.NewWatch(c, who, m)
 	if err != nil {
 		return err
 	}

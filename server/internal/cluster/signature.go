@@ -21,12 +21,10 @@ const ForwardedHeader = "Permitd-Forwarded"
 func IsForwarded(r *http.Request) bool { return r.Header.Get(ForwardedHeader) != "" }
 
 // signRequest returns a signature of who that is valid only for request, which is a method and a URI. It overwrites
-// who.For. If request is too long or is not valid UTF-8, its hash is signed instead. That is only the fallback, because
-// a leader before 0.12 accepts no hash.
+// who.For. If request is too long or is not valid UTF-8, its hash is signed instead.
 //
 // An entry of the tokens file can list more semaphores than fit into a header. Such a list is left out, and the leader
-// finds it in its own file by a second hash. That hash is in For and not in a new field, so that a leader before 0.18
-// refuses the request. It would otherwise treat the missing list as access to all semaphores.
+// finds it in its own file by a second hash. That hash follows the first in For.
 func (m *Member) signRequest(who *auth.Principal, request string) string {
 	who.For = request
 	signed, _ := m.auth.Sign(who, "forward")            // Without a secret it is empty, and the leader refuses it.

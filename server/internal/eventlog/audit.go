@@ -72,7 +72,6 @@ func (l *Log) logAction(r *http.Request, who *auth.Principal, v api.Event) api.E
 	v.By = who.Name
 	v.Issuer = who.Issuer
 	v.Address = l.trustedProxies.AddressOf(r, who)
-	l.metrics.Acted(v.Type)
 	fields := []any{"act", v.Type, "by", v.By, IssuerAttr(who), "address", v.Address}
 	for name, value := range map[string]string{
 		"semaphore":       v.Semaphore,

@@ -23,7 +23,6 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/httpio"
-	"github.com/permitd/permitd/server/internal/monitor"
 )
 
 // EventsMax is how many audit events the leader keeps, and also how many other events.
@@ -48,16 +47,13 @@ type entry struct {
 // Config is what a Log needs. All fields but TrustedProxies are required.
 type Config struct {
 	// Log gets a line for each action of an operator.
-	Log *slog.Logger
-	// Metrics counts those actions.
-	Metrics        *monitor.Monitor
+	Log            *slog.Logger
 	TrustedProxies httpio.TrustedProxies
 }
 
 // Log holds the most recent events. It is safe for concurrent use.
 type Log struct {
 	log            *slog.Logger
-	metrics        *monitor.Monitor
 	trustedProxies httpio.TrustedProxies
 	// ctx and engine are set by Attach.
 	ctx    context.Context
@@ -88,7 +84,6 @@ type Log struct {
 func New(cfg Config) *Log {
 	return &Log{
 		log:            cfg.Log,
-		metrics:        cfg.Metrics,
 		trustedProxies: cfg.TrustedProxies,
 		audit:          auditStore{lock: make(chan struct{}, 1)},
 		prefix:         strings.ToLower(rand.Text()[:8]) + "-",

@@ -25,7 +25,7 @@ func TestAcceptIsReadWithItsWeights(t *testing.T) {
 		"Text/Plain; charset=utf-8":           text,
 		"text/plain, application/json":        text,
 		"*/*, text/plain":                     text,
-		"text/*":                              json, // as in release 0.3
+		"text/*":                              json,
 		"application/*;q=0, */*":              json,
 		"application/json;q=0.1\ntext/plain":  text,
 		"application/json\nTEXT/event-stream": stream,

@@ -12,7 +12,7 @@ import (
 const (
 	pageDefault = 100
 	PageMax     = 1000
-	// PageBytesMax ends a page with the item that reaches this size. Clients of earlier releases read up to 16 MiB.
+	// PageBytesMax ends a page with the item that reaches this size. Clients read up to 16 MiB.
 	PageBytesMax = 4 << 20
 )
 

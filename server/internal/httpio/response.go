@@ -54,7 +54,6 @@ func SendProblem(w *ResponseWriter, r *http.Request, p *api.Problem) {
 	}
 
 	h := w.Header()
-	p = p.WithDeprecated(h)
 	switch p.Kind {
 	case api.KindTooManyConnections:
 		h.Set("Connection", "close")
@@ -74,7 +73,7 @@ func SendProblem(w *ResponseWriter, r *http.Request, p *api.Problem) {
 		_ = Send(w, p.Status, TextType, []byte(line+"\n"))
 		return
 	}
-	_ = Send(w, p.Status, problemType, api.Encode(p.WithDeprecatedLimit()))
+	_ = Send(w, p.Status, problemType, api.Encode(p))
 }
 
 // All responses share these header values, so nobody may change them.

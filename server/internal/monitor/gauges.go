@@ -180,11 +180,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for label, t := range m.counts() {
 		for series, n := range t {
-			if series.desc == oldLastGrant {
-				gauge(series.desc, n, label)
-			} else {
-				counter(series.desc, n, label, series.label)
-			}
+			counter(series.desc, n, label, series.label)
 		}
 	}
 	if ahead, err := m.sources.Engine.CalendarAhead(m.ctx); err == nil { // This succeeds only on the leader.

@@ -64,9 +64,8 @@ type Monitor struct {
 	cfg     Config
 	sources Sources
 	// ctx is used to read the sources.
-	ctx        context.Context
-	handler    http.Handler
-	deprecated *deprecatedMetrics
+	ctx     context.Context
+	handler http.Handler
 
 	// releases has the label reason.
 	releases *prometheus.CounterVec
@@ -174,11 +173,10 @@ func New(cfg Config) *Monitor {
 	for _, reason := range []string{"cold_start", "handover", "silence", "unreachable"} {
 		m.elected.WithLabelValues(reason)
 	}
-	m.deprecated = newDeprecatedMetrics(m)
 	schedulerLatency := collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/sched/latencies:seconds$`)}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
-		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(m), m.deprecated,
+		m.releases, m.waits, m.holds, m.elected, m.commits, m.requests, build, (*stateCollector)(m),
 		collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(schedulerLatency)),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		cfg.LeaseLog.collector(),
@@ -255,7 +253,6 @@ func (m meter) OfTemplate(pattern string) engine.Meter {
 // Elected counts an election that this server has won.
 func (m meter) Elected(why string) {
 	m.elected.WithLabelValues(why).Inc()
-	m.deprecated.coldStarts.WithLabelValues().Add(oneIf(why == "cold_start"))
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	clear(m.active)
@@ -270,9 +267,7 @@ func (m meter) Granted(name string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	t := m.tallyOf(name)
-	t[series{acquiresTotal, "granted"}]++
-	t[series{desc: oldLastGrant}] = float64(time.Now().Unix())
+	m.tallyOf(name)[series{acquiresTotal, "granted"}]++
 	a := m.active[name]
 	a.grants++
 	if len(a.waits) < waitsMax {

@@ -39,7 +39,7 @@ type HistoryColumns struct {
 
 	// Denials are the requests in the span before each time that a policy denied or failed on,
 	// or whose weight or cost could never be granted. They are not among the `refusals`.
-	Denials []int32 `json:"denials" validate:"optional"`
+	Denials []int32 `json:"denials"`
 
 	// What was spent of each budget in the span before each time. A lease counts when it ends.
 	Cost map[string][]float64 `json:"cost,omitempty"`

@@ -26,29 +26,11 @@ var firstTag = regexp.MustCompile(`^(?:\*|(?:W/)?(?:("[^"]*")|([1-9]\d*)))[ \t]*
 // "3-gzip".
 var codingSuffix = regexp.MustCompile(`\b(\d+)(?:[-;]+(?:gzip|br|zstd|deflate))+\b`)
 
-// looseRevision reads a line of If-Match as release 0.3 did, with any quotes around a revision, and returns it as an
-// entity tag. Other lines stay as they are.
-func looseRevision(line string) string {
-	bare := strings.TrimPrefix(line, "W/")
-	if rev, err := strconv.ParseInt(strings.Trim(bare, `"`), 10, 64); err == nil && rev > 0 {
-		return etag(rev)
-	} else if bare == "" {
-		return ""
-	}
-	return line
-}
-
 // tagsOf returns the quoted entity tags of a header, or "*". Weak ones count as strong, because proxies that compress
 // weaken an ETag.
 func tagsOf(r *http.Request, header string) (tags []string, err error) {
-	lines := slices.Clone(r.Header.Values(header))
-	for i, line := range lines {
-		lines[i] = codingSuffix.ReplaceAllString(line, "$1")
-		if header == "If-Match" {
-			lines[i] = looseRevision(lines[i])
-		}
-	}
-	for list := strings.TrimLeft(strings.Join(lines, ","), ", \t"); list != ""; {
+	joined := codingSuffix.ReplaceAllString(strings.Join(r.Header.Values(header), ","), "$1")
+	for list := strings.TrimLeft(joined, ", \t"); list != ""; {
 		m := firstTag.FindStringSubmatch(list)
 		switch {
 		case m == nil:

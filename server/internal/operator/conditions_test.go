@@ -8,19 +8,6 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
-func TestIfMatchTakesWhatRelease03Took(t *testing.T) {
-	t.Parallel()
-	for tag, rev := range map[string]int64{
-		`""7""`: 7, `07`: 7, `"07"`: 7, `+7`: 7, `"7`: 7, `7"`: 7, `W/""+07`: 7,
-		`W/`: 0, ``: 0, // An empty tag sets no condition.
-	} {
-		r := &http.Request{Method: http.MethodPut, Header: http.Header{"If-Match": {tag}}}
-		if c, err := new(Handlers).conditionOf(r, "db", nil); err != nil || c != (engine.Condition{IfRev: rev}) {
-			t.Errorf("%s: got %+v, %v; want only IfRev %d", tag, c, err, rev)
-		}
-	}
-}
-
 // If-Match: * demands that the semaphore exists. Only a PUT could create it, so only a PUT needs a condition.
 func TestAStarTiesOnlyAPutToARevision(t *testing.T) {
 	t.Parallel()

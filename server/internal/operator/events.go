@@ -109,10 +109,6 @@ func (op *Handlers) streamEvents(
 			text = append(text, ":\n\n"...)
 		case <-tokensChanged:
 			tokensChanged = op.auth.Changes()
-			// A follower of release 0.3 checks a token only when a request begins, so make its client ask again.
-			if forwarded := who.For != ""; forwarded {
-				return nil
-			}
 		case <-op.draining.Done():
 			return nil
 		case <-r.Context().Done():

@@ -13,12 +13,14 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
+	"github.com/permitd/permitd/server/internal/params"
 )
 
 // ListLeases lists leases.
 //
 //	@Summary		List leases
-//	@Description	Lists who holds what, since when and from which address. The oldest lease comes first.
+//	@Description	Lists who holds what, since when and from which address. The oldest lease comes first. \
+//	@Description	An unknown parameter is refused.
 //	@Tags			leases
 //	@Param			name		path	string	true	"The semaphore's name."
 //	@Param			semaphore	query	string	false	"Lists only the leases of this semaphore, if the path names none."
@@ -38,9 +40,9 @@ func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth
 		Semaphore string       `json:"semaphore"`
 		Holder    string       `json:"holder"`
 		OlderThan api.Duration `json:"older_than"`
-		deprecatedLeaseFilter
 	}
-	if err := httpio.Decode(w, r, &q); err != nil {
+	// Scripts break or revoke what this route lists, so a filter that was ignored would hit everybody's leases.
+	if err := cmp.Or(httpio.Decode(w, r, &q), params.RefuseIgnored(r, &q)); err != nil {
 		return err
 	}
 	name := cmp.Or(httpio.NameOf(r), q.Semaphore)
@@ -71,8 +73,7 @@ func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth
 		for i := range found {
 			l := api.LeaseInfoOf(&found[i], who)
 			filter.After = l.Fence
-			visible := len(l.Permits) > 0 // api.LeaseInfoOf drops the permits that the user may not see.
-			if !visible || !q.matchesPrincipal(&l) {
+			if len(l.Permits) == 0 { // api.LeaseInfoOf drops the permits that the user may not see.
 				continue
 			}
 			if !p.Add(strconv.FormatInt(l.Fence, 10), l) {
@@ -114,10 +115,9 @@ func (op *Handlers) BreakLease(w http.ResponseWriter, r *http.Request, who *auth
 	auditEvents := eventlog.ForLease(&broken.Lease, "lease_broken", reason)
 	for i := range auditEvents {
 		auditEvents[i].Policy = broken.Policy.Name
-		auditEvents[i].Generation = broken.Policy.Generation
 	}
 	op.events.Record(r, who, auditEvents...)
-	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&broken, who).AsBroken())
+	return httpio.SendJSON(w, http.StatusOK, api.LeaseInfoOf(&broken, who))
 }
 
 // ListWaiters lists the requests in a semaphore's queue.
@@ -154,7 +154,7 @@ func (op *Handlers) ListWaiters(w http.ResponseWriter, r *http.Request, who *aut
 	for i := range found {
 		items[i] = api.VisibleWaiter(api.WaiterInfoOf(&found[i], i), limits, who)
 	}
-	return httpio.SendJSON(w, http.StatusOK, op.withDeprecatedWaiters(httpio.Page(items, "")))
+	return httpio.SendJSON(w, http.StatusOK, httpio.Page(items, ""))
 }
 
 // RevokeLease tells the holder of a lease to stop, or removes a waiter.

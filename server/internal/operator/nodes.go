@@ -30,19 +30,18 @@ func (op *Handlers) nodes() api.Nodes {
 	}
 	for i, n := range found {
 		result.Items[i] = api.Node{
-			Name:           n.Name,
-			State:          n.State,
-			Reason:         n.Reason,
-			NotDurable:     n.NotDurable,
-			Since:          n.Since.UTC().Truncate(time.Millisecond),
-			Behind:         n.Behind,
-			LatencyMS:      api.Milliseconds(n.Latency),
-			DeprecatedNode: api.DeprecatedNode{ClockOffsetMS: n.ClockOffset.Milliseconds()},
+			Name:       n.Name,
+			State:      n.State,
+			Reason:     n.Reason,
+			NotDurable: n.NotDurable,
+			Since:      n.Since.UTC().Truncate(time.Millisecond),
+			Behind:     n.Behind,
+			LatencyMS:  api.Milliseconds(n.Latency),
 		}
 	}
 	result.Warning = op.events.OutdatedWarning()
 	result.UnusableFiles = op.cluster.UnusableFiles()
-	return result.WithDeprecated()
+	return result
 }
 
 // ShowNodes answers with what the leader sees, or without a leader with what this server sees.
@@ -72,7 +71,6 @@ type RecoverRequest struct {
 	Without []string `json:"without" validate:"required"`
 	// Why you do this, in up to 200 bytes, for the list of events.
 	Reason string `json:"reason,omitempty"`
-	deprecatedRecover
 }
 
 // RecoverNodes goes on without nodes that are lost for good. It works on every server, since there may be no leader.
@@ -95,7 +93,6 @@ func (op *Handlers) RecoverNodes(w http.ResponseWriter, r *http.Request, who *au
 	if len(q.Without) == 0 {
 		return api.BadRequest("without", `"without" must list the permanently lost nodes`)
 	}
-	op.resolveIndexes(q.Without)
 	known := map[string]bool{}
 	for _, n := range op.engine.Nodes() {
 		known[n.Name] = true
@@ -107,9 +104,6 @@ func (op *Handlers) RecoverNodes(w http.ResponseWriter, r *http.Request, who *au
 	}
 	if err := checkReason(q.Reason); err != nil {
 		return err
-	}
-	if q.DryRun {
-		return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(op.nodes(), q.Without))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), cluster.LeaderWaitTimeout)
 	defer cancel()
@@ -131,7 +125,7 @@ func (op *Handlers) RecoverNodes(w http.ResponseWriter, r *http.Request, who *au
 	op.events.Record(r, who, api.Event{Type: "nodes_recovered", Node: strings.Join(q.Without, ", "), Reason: q.Reason})
 	result := op.nodes()
 	result.Warning = op.recoveryWarning()
-	return httpio.SendJSON(w, http.StatusOK, withDeprecatedRecovery(result, q.Without))
+	return httpio.SendJSON(w, http.StatusOK, result)
 }
 
 // recoveryWarning says what the recovery that has just ended may have lost, or returns "".

@@ -20,7 +20,6 @@ import (
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/eventlog"
-	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/operator"
 	"github.com/permitd/permitd/server/internal/servertest"
 	"github.com/permitd/permitd/server/internal/testio"
@@ -66,7 +65,7 @@ func newRig(t *testing.T) *rig {
 	testenv.NoError(t, err)
 	t.Cleanup(func() { testenv.NoError(t, host.Close()) })
 	testenv.NoError(t, host.Lead(t.Context(), r.engine))
-	events := eventlog.New(eventlog.Config{Log: slog.New(slog.NewJSONHandler(&r.log, nil)), Metrics: unreadMetrics})
+	events := eventlog.New(eventlog.Config{Log: slog.New(slog.NewJSONHandler(&r.log, nil))})
 	events.Attach(t.Context(), r.engine)
 	r.config = operator.Config{
 		Engine: r.engine, Policies: host, Events: events, Cluster: &cluster.Member{},
@@ -74,8 +73,6 @@ func newRig(t *testing.T) *rig {
 	}
 	return r
 }
-
-var unreadMetrics = monitor.New(monitor.Config{})
 
 // signalingContext calls signal whenever somebody waits with it. A call to the engine does that once, after it has put
 // its step into the leader's inbox. So what signal does comes after that step, and before the handler's next one.
@@ -201,7 +198,6 @@ func summarize(body []byte) string {
 		Warnings   []string                               `json:",omitzero"`
 		Changed    []struct{ Template, Semaphore string } `json:",omitzero"`
 		Complete   bool                                   `json:",omitzero"`
-		Generation *int64                                 `json:",omitzero"`
 		Versions   []struct{ SHA256 string }              `json:",omitzero"`
 	}
 	if err := json.Unmarshal(body, &answer); err != nil {

@@ -240,18 +240,6 @@ func TestAFreezeLooksForExceptionsAgainAfterItHasPausedTheInnerTemplates(t *test
 	})
 }
 
-// An evaluation reads the policy again to name its revision, which release 0.1 called the generation.
-func TestAnEvaluationThatADeletionOverlapsNamesNoGeneration(t *testing.T) {
-	t.Parallel()
-	got := play(t, []string{"PUT /policies/p gold"}, func(r *rig) {
-		r.overtakeWhole("POST /policies/p/evaluate {}", 1, "DELETE /policies/p")
-	})
-
-	if !strings.HasPrefix(got.Slow, "200") || strings.Contains(got.Slow, "Generation") {
-		t.Errorf("got %s, want the status 200 and no generation", got.Slow)
-	}
-}
-
 // The twin would also accept a PATCH that comes first. But what is complete before its write must be its base.
 func TestAPatchBuildsOnTheChangeThatHasOvertakenItsRead(t *testing.T) {
 	t.Parallel()

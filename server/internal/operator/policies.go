@@ -56,7 +56,7 @@ func (op *Handlers) ListPolicies(w http.ResponseWriter, r *http.Request, who *au
 	})
 	p := httpio.NewPager(count)
 	for i := range found {
-		if !p.Add(found[i].Name, api.WithDeprecatedPolicy(api.VisiblePolicy(found[i], who))) {
+		if !p.Add(found[i].Name, api.VisiblePolicy(found[i], who)) {
 			break
 		}
 	}
@@ -97,7 +97,7 @@ func (op *Handlers) GetPolicy(w http.ResponseWriter, r *http.Request, who *auth.
 
 func sendPolicy(w http.ResponseWriter, status int, p *policies.Policy, who *auth.Principal) error {
 	w.Header().Set("ETag", etag(p.Rev))
-	return httpio.SendJSON(w, status, api.WithDeprecatedPolicy(api.VisiblePolicy(*p, who)))
+	return httpio.SendJSON(w, status, api.VisiblePolicy(*p, who))
 }
 
 // policyChangeOf returns who changes a policy, and the condition from If-Match and If-None-Match.
@@ -215,7 +215,7 @@ func (op *Handlers) checkPolicy(w http.ResponseWriter, name string, module []byt
 	if err != nil {
 		return err
 	}
-	return httpio.SendJSON(w, http.StatusOK, withDeprecatedReport(name, report))
+	return httpio.SendJSON(w, http.StatusOK, report)
 }
 
 // revertPolicy activates the stored version that the JSON in text names.
@@ -244,7 +244,6 @@ func (op *Handlers) reportActivation(
 		Action:         action,
 		Policy:         put.Name,
 		Rev:            put.Rev,
-		Generation:     put.Rev,
 		PreviousSHA256: put.PreviousSHA256,
 	}
 	if len(put.Versions) > 0 {
@@ -274,24 +273,21 @@ func (op *Handlers) DeletePolicy(w http.ResponseWriter, r *http.Request, who *au
 		return err
 	}
 	if err := op.policies.Delete(op.ctx, httpio.NameOf(r), c); err != nil {
-		return op.withBindings(err, httpio.NameOf(r), who)
+		return op.withUnbindAdvice(err, httpio.NameOf(r), who)
 	}
 	op.events.Record(r, who, api.Event{Type: "policy_deleted", Policy: httpio.NameOf(r)})
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
-// withBindings extends the error policy_in_use with the bindings that the caller may see, and says how to end one.
-func (op *Handlers) withBindings(err error, name string, who *auth.Principal) error {
+// withUnbindAdvice adds to the error policy_in_use how to end one of the bindings that the caller may see.
+func (op *Handlers) withUnbindAdvice(err error, name string, who *auth.Principal) error {
 	if !errors.Is(err, policies.ErrInUse) {
 		return err
 	}
 	p := op.presenter.ProblemOf(err)
-	policy, _ := op.policies.Get(op.ctx, name) // If this fails, the error only lacks the additions.
+	policy, _ := op.policies.Get(op.ctx, name) // If this fails, the error only lacks the advice.
 	bindings := api.VisiblePolicy(policy, who).UsedBy
-	for _, u := range bindings {
-		p.UsedBy = append(p.UsedBy, u.Semaphore)
-	}
 	if len(bindings) > 0 {
 		p.Detail += "; " + api.UnbindAdvice(name, bindings[0])
 	}
@@ -323,7 +319,7 @@ func (op *Handlers) EvaluatePolicy(w http.ResponseWriter, r *http.Request, who *
 	if err != nil {
 		return err
 	}
-	return httpio.SendJSON(w, http.StatusOK, op.withDeprecatedAnswer(httpio.NameOf(r), q.Version, answer))
+	return httpio.SendJSON(w, http.StatusOK, answer)
 }
 
 // ListDecisions answers with a policy's decision log. Attributes can be secrets, so its route needs the scope operate.

@@ -162,7 +162,7 @@ type ToppedUp struct {
 //	@Tags			semaphores
 //	@Param			name			path	string			true	"The semaphore's name."
 //	@Param			request			body	TopUpRequest	true	"What to add to which budget."
-//	@Param			Idempotency-Key	header	string			false	"An idempotency key. It does the same as the field `key`, but a leader of release 0.11 ignores it."
+//	@Param			Idempotency-Key	header	string			false	"An idempotency key. It does the same as the field `key`."
 //	@Produce		json
 //	@Success		200	{object}	ToppedUp
 //	@Failure		404	{object}	api.Problem	"unknown_semaphore"

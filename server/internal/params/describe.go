@@ -47,7 +47,7 @@ func meantRate(object []byte) string {
 }
 
 // listFields lists the JSON names of the struct type t in the order of their declaration, so declare the usual fields
-// first. It leaves out the embedded structs whose names begin with "deprecated".
+// first.
 func listFields(t reflect.Type) string {
 	return cmp.Or(strings.Join(appendFields(nil, t), ", "), "none")
 }
@@ -56,7 +56,6 @@ func appendFields(names []string, t reflect.Type) []string {
 	for f := range t.Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		switch {
-		case strings.HasPrefix(f.Name, "deprecated"):
 		case f.Anonymous && f.Type.Kind() == reflect.Struct:
 			names = appendFields(names, f.Type)
 		case name != "" && name != "-" && !slices.Contains(names, name):

@@ -125,17 +125,32 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 	if r.Method != http.MethodGet || r.URL.RawQuery == "" {
 		return nil
 	}
-	fields := fieldsOf(into)
-	for _, name := range slices.Sorted(maps.Keys(r.URL.Query())) {
-		namesResource := name == "name" && r.PathValue("name") == "-"
-		if fields[name] == noField && !namesResource && len(warnings) < ignoredMax {
-			names := appendFields(nil, reflect.TypeOf(into).Elem())
-			slices.Sort(names)
-			known := strings.Join(names, ", ")
-			warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, known))
-		}
+	unknown := unknownInQuery(r, into)
+	for _, name := range unknown[:min(len(unknown), ignoredMax)] {
+		names := appendFields(nil, reflect.TypeOf(into).Elem())
+		slices.Sort(names)
+		known := strings.Join(names, ", ")
+		warnings = append(warnings, fmt.Sprintf("the parameter %.64q is ignored (known: %s)", name, known))
 	}
 	return warnings
+}
+
+// RefuseIgnored returns an error if ObjectOf drops a parameter from the query. It is for a GET whose whole list would do
+// harm in place of a filtered one.
+func RefuseIgnored(r *http.Request, into any) error {
+	if unknown := unknownInQuery(r, into); len(unknown) > 0 {
+		return unknownField(unknown[0], reflect.TypeOf(into).Elem(), nil)
+	}
+	return nil
+}
+
+// unknownInQuery returns the sorted names of the query's parameters for which the struct into has no field.
+func unknownInQuery(r *http.Request, into any) []string {
+	fields := fieldsOf(into)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.URL.Query())), func(name string) bool {
+		namesResource := name == "name" && r.PathValue("name") == "-"
+		return fields[name] != noField || namesResource
+	})
 }
 
 // Names reports whether a JSON object has a member with this name, even if its value is null or false.

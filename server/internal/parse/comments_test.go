@@ -5,7 +5,6 @@ import "testing"
 // Files are parsed as YAML, which would take a // or /* */ comment in JSON for a value. RefuseJSONComments refuses such
 // comments, but must tell them from unquoted names such as 2024/* and //nas/a.
 
-// Release 0.8 read all of these as they are meant.
 func TestNamesWithoutQuotesBeginNoComment(t *testing.T) {
 	for _, text := range []string{
 		`[{name: a, semaphores: [ 2024/* ]}, {name: b, semaphores: ["*/eu"]}]`,

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Warning is what an error says of a change that was sent, but whose outcome is unknown. Scripts of 0.15 search for
+// Warning is what an error says of a change that was sent, but whose outcome is unknown. Scripts search for
 // these words, so they must stay.
 const Warning = "the change may have been applied, so check before you repeat it"
 

@@ -127,7 +127,6 @@ func (v semaphoreView) items(readAt time.Time) []*topicItem {
 		value := queuedWaiter{w, &v.Semaphore.Definition.Limits}
 		w.WaitedMS = 0
 		w.StayMS = min(1, w.StayMS)
-		w.DeprecatedWaiter = api.DeprecatedWaiter{}
 		items = append(items, &topicItem{key: w.ID, value: value, stable: w})
 	}
 	return items
@@ -143,7 +142,6 @@ func semaphoreItem(v api.Semaphore, now time.Time) *topicItem {
 	if o := v.Status.Observed; o != nil {
 		stable.Status.Observed = &api.Observation{Requests: o.Requests}
 	}
-	stable.Status.DeprecatedStatus = api.DeprecatedStatus{}
 	i := &topicItem{key: v.Name, value: v, stable: stable}
 	if v.Status.NextEndMS > 0 {
 		i.ends = now.Add(time.Duration(v.Status.NextEndMS) * time.Millisecond)
@@ -159,7 +157,6 @@ func leaseItem(l api.LeaseInfo, now time.Time) *topicItem {
 	l.AgeMS = 0
 	l.EndsInMS = nil
 	l.GrantedAt = time.Time{}
-	l.DeprecatedLeaseInfo = api.DeprecatedLeaseInfo{}
 	i.stable = l
 	return i
 }

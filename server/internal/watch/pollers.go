@@ -24,8 +24,8 @@ import (
 //
 // Thousands of pages may each watch their own lock. So the topics "semaphore:NAME" share one poller, which asks the
 // leader what has changed (query.go). Each of listTopics has its own poller, which reads the REST API.
-// A semaphore gets such a poller too if it is so large that it would delay the others, or if the leader is too old to
-// know digests. A topic has only one poller at a time.
+// A semaphore gets such a poller too if it is so large that it would delay the others.
+// A topic has only one poller at a time.
 
 const (
 	// topicEvery is the time from one poll of a topic to the next, unless polls are slow.
@@ -250,7 +250,7 @@ func (c *viewChange) sendTo(watches []*Watch, readAt time.Time) bool {
 }
 
 // runOwnPoller polls one semaphore for a while. Then the shared poller tries again, because the semaphore may have
-// shrunk, or the leader may have been upgraded.
+// shrunk.
 func (ts *Topics) runOwnPoller(topic string) {
 	for range ownPollsMax {
 		ts.ownReads <- struct{}{}

@@ -28,8 +28,6 @@ type watchCluster struct {
 	leader, follower *servertest.Instance
 	// connections, queries and restReads count what the follower has opened and sent.
 	connections, queries, restReads atomic.Int32
-	// oldLeader makes the leader refuse queries, as release 0.13 does.
-	oldLeader atomic.Bool
 	// dropQuery loses the next query without an error, as a firewall may.
 	dropQuery atomic.Bool
 	// restDelay is the time.Duration that each REST read takes.
@@ -58,17 +56,8 @@ func newWatchCluster(t *testing.T, change ...func(*server.Config)) *watchCluster
 
 type watchClusterConn struct {
 	net.Conn
-	cluster    *watchCluster
-	refuseNext atomic.Bool
-	dropped    bool
-}
-
-func (c *watchClusterConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if c.refuseNext.Swap(false) {
-		copy(p[:n], "HTTP/1.1 405")
-	}
-	return n, err
+	cluster *watchCluster
+	dropped bool
 }
 
 func (c *watchClusterConn) Write(p []byte) (int, error) {
@@ -79,7 +68,6 @@ func (c *watchClusterConn) Write(p []byte) (int, error) {
 	case bytes.HasPrefix(p, []byte("POST "+cluster.Path)):
 		c.cluster.queries.Add(1)
 		c.dropped = c.cluster.dropQuery.Swap(false)
-		c.refuseNext.Store(c.cluster.oldLeader.Load())
 	}
 	if c.dropped {
 		return len(p), nil
@@ -216,12 +204,15 @@ func TestADigestIsForgottenWhileASemaphoreHasItsOwnPoller(t *testing.T) {
 	})
 }
 
-func TestAnOldLeaderIsReadOverFewConnections(t *testing.T) {
+func TestHugeSemaphoresAreReadOverFewConnections(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		c.oldLeader.Store(true)
 		c.restDelay.Store(int64(time.Millisecond))
-		w := watchAll(c.follower, declareLocks(c.leader, 100, "limit=1")...)
+		names := declareLocks(c.leader, 100, definitionOfSize(35))
+		for _, name := range names {
+			c.leader.MustAcquire(name, "")
+		}
+		w := watchAll(c.follower, names...)
 
 		c.leader.MustAcquire("lock-7", "")
 
@@ -234,13 +225,14 @@ func TestAnOldLeaderIsReadOverFewConnections(t *testing.T) {
 	})
 }
 
-func TestRESTReadsEndSoonAfterTheLeaderIsUpgraded(t *testing.T) {
+func TestRESTReadsEndSoonAfterASemaphoreHasShrunk(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newWatchCluster(t)
-		c.oldLeader.Store(true)
+		c.leader.ExpectStatus(201, "PUT", db, definitionOfSize(35))
 		w := watchAll(c.follower, "db")
 
-		c.oldLeader.Store(false)
+		c.leader.ExpectStatus(200, "PUT", db, "limit=1")
+		w.Expect("state")
 		time.Sleep(11 * time.Second)
 		c.restReads.Store(0)
 		c.leader.MustAcquire("db", "limit=1")

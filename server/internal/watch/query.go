@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -58,14 +57,11 @@ func (ts *Topics) queryLeader(q digestQuery) (changes []*viewChange, err error) 
 	if err := ts.cluster.Forward(httpio.NewResponseWriter(b), r, watcher, leader, leaderChanged); err != nil {
 		return nil, err
 	}
-	switch b.Status() {
-	case http.StatusOK:
-		err = json.Unmarshal(b.Body(), &changes)
-		return changes, err
-	case http.StatusMethodNotAllowed, http.StatusNotFound: // A leader before 0.14 has only the REST API.
-		return slices.Repeat([]*viewChange{{}}, len(q.Names)), nil
+	if b.Status() != http.StatusOK {
+		return nil, fmt.Errorf("POST %s: %d %s", cluster.Path, b.Status(), b.Body())
 	}
-	return nil, fmt.Errorf("POST %s: %d %s", cluster.Path, b.Status(), b.Body())
+	err = json.Unmarshal(b.Body(), &changes)
+	return changes, err
 }
 
 // ServeQuery is the leader's side of queryLeader. No client can call it, since its route is never forwarded.

@@ -188,8 +188,9 @@ func (c randomCaller) call() {
 	synctest.Wait()
 }
 
-// An operator and a page with a narrow token watch through a follower, while semaphores change at random. The leader
-// first knows no digests, then it does, and then it stops, so that the follower leads.
+// An operator and a page with a narrow token watch through a follower, while semaphores change at random. The locks
+// are first so large that they are read through REST. Then they shrink. At last the leader stops, so that the follower
+// leads.
 func TestSimulationOfWatchesAgreesWithREST(t *testing.T) {
 	simSeeds.Run(t, func(t *testing.T, seed uint64) {
 		testenv.VirtualTime(t, func(t *testing.T) { simulateWatches(t, seed) })
@@ -200,11 +201,10 @@ func simulateWatches(t *testing.T, seed uint64) {
 	const steps, callsPerStep = 45, 3
 	c := newWatchCluster(t, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
 	leader := c.leader
-	leader.ExpectStatus(201, "PUT", "/v1/templates/lock-*", "limit=1", ops)
+	leader.ExpectStatus(201, "PUT", "/v1/templates/lock-*", definitionOfSize(35), ops)
 	leader.ExpectStatus(201, "PUT", "/v1/semaphores/llm", `{"limit":3,"share_by":"tenant",
 		"budgets":{"tokens":{"rate":"30/1m","burst":5}},
 		"share_budgets":{"acme":{"tokens":{"quota":100,"per":"month"}}}}`, ops)
-	c.oldLeader.Store(true)
 	mirrors := []*mirror{
 		newMirror(c.follower, ops, mirroredNames...),
 		newMirror(c.follower, leader.Signed(ops, "semaphores=lock-0&scopes=read&ttl=1h"), "lock-0"),
@@ -214,8 +214,8 @@ func simulateWatches(t *testing.T, seed uint64) {
 	compared := 0
 	for step := range steps {
 		switch step {
-		case 1:
-			c.oldLeader.Store(false)
+		case 3:
+			leader.ExpectStatus(200, "PUT", "/v1/templates/lock-*", "limit=1", ops)
 		case 2 * steps / 3:
 			testenv.NoError(t, leader.Shutdown(t.Context()))
 			leader, _ = servertest.AwaitLeader(t, []*servertest.Instance{c.follower})

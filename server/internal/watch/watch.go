@@ -54,15 +54,11 @@ type Watch struct {
 	topic string
 	// needs has name patterns, or nil for all semaphores. The watch ends if the token may no longer read all of them.
 	needs []string
-	// oldLayout is true if the client may be one of release 0.1, which needs all items a second time.
-	oldLayout bool
 
 	// sent is what the client knows, by key, or nil before the first message. Only the topic's poller uses it.
 	sent map[string]*topicItem
 	// digest is the leader's digest of sent, or 0 if that is unknown.
 	digest uint64
-	// seq is the sequence number of the last message.
-	seq int64
 }
 
 // Ref returns the ref of the message that asked for the watch.
@@ -78,8 +74,8 @@ var listTopics = []string{"semaphores", "nodes", "policies", "events"}
 func ListTopics() []string { return slices.Clone(listTopics) }
 
 // NewWatch returns the watch that m asks for, which begins with Join. It fails if the topic is unknown, or names a
-// semaphore that who may not use. With oldLayout, the messages also have the fields of release 0.1.
-func (ts *Topics) NewWatch(conn Conn, who *auth.Principal, m *api.WatchMessage, oldLayout bool) (*Watch, error) {
+// semaphore that who may not use.
+func (ts *Topics) NewWatch(conn Conn, who *auth.Principal, m *api.WatchMessage) (*Watch, error) {
 	needs := who.Semaphores
 	name, isSemaphore := strings.CutPrefix(m.Topic, api.SemaphoreTopicPrefix)
 	if isSemaphore {
@@ -90,7 +86,7 @@ func (ts *Topics) NewWatch(conn Conn, who *auth.Principal, m *api.WatchMessage, 
 	} else if !slices.Contains(listTopics, m.Topic) {
 		return nil, api.BadRequest("topic", "topic must be semaphores, semaphore:NAME, nodes, policies or events")
 	}
-	return &Watch{conn: conn, auth: ts.auth, ref: m.Ref, topic: m.Topic, needs: needs, oldLayout: oldLayout}, nil
+	return &Watch{conn: conn, auth: ts.auth, ref: m.Ref, topic: m.Topic, needs: needs}, nil
 }
 
 // allowed reports whether a watch may go on, and otherwise ends it with a refusal.
@@ -132,14 +128,9 @@ func (w *Watch) sendChanges(items []*topicItem, digest uint64) {
 	}
 	w.sent = current
 	w.digest = digest
-	if !changed {
-		return
+	if changed {
+		w.conn.Deliver(w, m)
 	}
-	if w.oldLayout {
-		w.seq++
-		m = m.WithDeprecated(w.seq)
-	}
-	w.conn.Deliver(w, m)
 }
 
 // addItem adds an item to the message m if the token may see it, and reports whether it did.

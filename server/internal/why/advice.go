@@ -68,8 +68,7 @@ func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 }
 
 // commandsFor returns sentences with the commands that promote or remove a waiter, if the asker may run them. They are
-// not Actions, because a program may run all Actions to help that very waiter. The console of release 0.10 also fails
-// on a kind of action that it does not know.
+// not Actions, because a program may run all Actions to help that very waiter.
 func (r *reader) commandsFor(id string) (sentences []string) {
 	w := r.waiter(id)
 	if w == nil || w.partlyHidden || r.asker.May(auth.ScopeOperate) != nil {

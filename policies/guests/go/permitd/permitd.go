@@ -125,11 +125,11 @@ func SetCost(budget string, cost int64) { setCost(budget, cost) }
 // Log writes a line of up to 512 bytes. The host keeps 8 lines of each evaluation.
 func Log(level int32, text string) { writeLog(level, text) }
 
-// Now is the time when the evaluation began. From permitd 0.16 on, time.Now tells the same time.
+// Now is the time when the evaluation began. time.Now tells the same time.
 func Now() time.Time { return time.UnixMilli(nowMS()) }
 
 // InZone returns t as the local time of a zone such as Europe/Paris, and reports whether the server knows that zone.
-// The result has a fixed offset, so call InZone again for any other time. A module that calls it needs permitd 0.16.
+// The result has a fixed offset, so call InZone again for any other time.
 func InZone(t time.Time, zone string) (local time.Time, known bool) {
 	seconds := utcOffset(zone, t.UnixMilli())
 	if seconds == math.MinInt32 {
