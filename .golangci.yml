@@ -37,11 +37,6 @@ linters:
       require-specific: true
     staticcheck: # what staticcheck itself leaves out, except SA9003
       checks: [all, "-QF*", -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -ST1023]
-  exclusions:
-    rules:
-      - path: deprecated_client_test\.go # golangci-lint does not read this file's lint:file-ignore
-        linters: [staticcheck]
-        text: SA1019
 
 issues:
   max-issues-per-linter: 0

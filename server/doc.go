@@ -101,13 +101,13 @@
 //
 // A server refuses fields that it does not know, so a client sends a new one only if the message "welcome" announces
 // it. Add the feature's name to Features in api/messages.go and to the comment in WelcomeMessage, and run
-// "make openapi". The Go client reads the names in client/connection.go.
+// "make openapi". The Go client asks for a feature with connection.supports, in client/features.go.
 //
 // A field that limits the request, as "rate" does, is always sent, since it is safer to be refused than to be granted
 // without it. An older leader drops unknown fields, so a follower forwards such a request as a new command
 // (engine/wire.go).
 //
-// REST has no "welcome". There a client uses a header, or asks again without the field, as it does for "cost".
+// REST has no "welcome". There a client uses a header, or sends the field and passes the refusal on to its caller.
 package server
 
 // The lines that begin with @ are the source of the OpenAPI document: make openapi writes it.

@@ -81,8 +81,10 @@ type Config struct {
 //   - [Client.Consume] counts one call against a rate, and leaves nothing to release.
 //   - [Client.Close] releases all leases, and disconnects.
 //
-// Most other methods are for operators, who define semaphores, inspect them and step in. The repository's file
-// deploy/upgrade/README.md has a table of what servers of older releases lack.
+// Most other methods are for operators, who define semaphores, inspect them and step in.
+//
+// The servers must run permitd 0.22 or later. If a server lacks a feature or a field that a call needs, the call fails
+// with the kind upgrade_required.
 //
 // All leases of a Client share one connection, on which a server allows up to 200,000 leases. A Client is safe for
 // concurrent use.

@@ -311,24 +311,23 @@ func TestARevokedLeaseIsKeptUntilItsHolderReleasesIt(t *testing.T) {
 	}
 }
 
-func TestOnlyAServerWithBudgetsHearsOfThem(t *testing.T) {
-	for _, budgets := range []bool{false, true} {
-		s := newScript(t)
-		s.ch.conn.supportsBudgets = budgets
-		l := s.hold()
-		waiter := s.acquire()
-		l.Settle(map[string]int64{"tokens": 0})
-		l.Backoff(time.Second)
-		s.ch.cancelOrRelease(l)
-		s.sent()
-		waiter.request.Cost = map[string]int64{"tokens": 5}
-		s.ch.resume(l, s.now) // as after a reconnect
-		s.ch.resume(waiter, s.now)
-		sent := s.sent()
-		for _, field := range []string{`"cost":{"tokens":5}`, `"used":{"tokens":0}`, `"backoff":"1s"`} {
-			if strings.Contains(sent, field) != budgets {
-				t.Errorf("sent %s, want %s if and only if the server has budgets (%t)", sent, field, budgets)
-			}
+func TestAReconnectRepeatsTheCostAndTheUsage(t *testing.T) {
+	s := newScript(t)
+	l := s.hold()
+	waiter := s.acquire()
+	l.Settle(map[string]int64{"tokens": 0})
+	l.Backoff(time.Second)
+	s.ch.cancelOrRelease(l)
+	s.sent()
+	waiter.request.Cost = map[string]int64{"tokens": 5}
+
+	s.ch.resume(l, s.now)
+	s.ch.resume(waiter, s.now)
+
+	sent := s.sent()
+	for _, field := range []string{`"cost":{"tokens":5}`, `"used":{"tokens":0}`, `"backoff":"1s"`} {
+		if !strings.Contains(sent, field) {
+			t.Errorf("sent %s, want %s", sent, field)
 		}
 	}
 }

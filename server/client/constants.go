@@ -4,9 +4,7 @@ package client
 // and that holds for each list in this file.
 const (
 	KindBadRequest           = "bad_request"
-	KindBadTicket            = "bad_ticket"
 	KindCostExceedsBurst     = "cost_exceeds_burst"
-	KindDefinitionConflict   = "definition_conflict"
 	KindDeniedByPolicy       = "denied_by_policy"
 	KindDraining             = "draining"
 	KindFleetLockFull        = "failed_lock_semaphore_full"
@@ -28,7 +26,6 @@ const (
 	KindNoPermit             = "no_permit"
 	KindNodesFull            = "nodes_full"
 	KindNotFound             = "not_found"
-	KindNotNeeded            = "not_needed"
 	KindOriginRefused        = "origin_refused"
 	KindPolicyFailed         = "policy_failed"
 	KindPolicyInUse          = "policy_in_use"

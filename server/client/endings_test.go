@@ -43,7 +43,6 @@ func TestACallThatIsCancelledAsItsGrantArrivesReleasesTheLease(t *testing.T) {
 
 func TestACancelThatMeetsAnOutageIsRepeatedWithItsKey(t *testing.T) {
 	s := newScript(t)
-	s.ch.conn.supportsCalls = true
 	l := s.acquire()
 	l.request.Key = "job-1"
 	s.ch.cancelOrRelease(l)

@@ -239,7 +239,7 @@ func ExampleClient_Consume() {
 		consumed, err := c.Consume(context.Background(), "mail", client.Request{})
 		problem, refused := errors.AsType[*client.Problem](err)
 		switch {
-		case refused && problem.Kind == client.NoPermit:
+		case refused && problem.Kind == client.KindNoPermit:
 			fmt.Println("try again in", problem.RetryAfter.Round(time.Hour))
 		case err != nil:
 			log.Fatal(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
@@ -42,7 +43,7 @@ func clientOfStubs(t *testing.T, transport testio.RoundTripperFunc) *client.Clie
 
 // stubResponse reads as a grant with this ID if the status is 200, and otherwise as a problem of this kind.
 func stubResponse(status int, id, kind string) *http.Response {
-	body := `{"id":"` + id + `","kind":"` + kind + `"}`
+	body := `{"id":"` + id + `","lease":"secret","kind":"` + kind + `"}`
 	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}
 }
 
@@ -57,7 +58,7 @@ func leaderless(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer func() { _ = ws.Close() }()
-	message := map[string]any{"type": "welcome"}
+	message := map[string]any{"type": "welcome", "features": api.Features}
 	for ws.WriteJSON(message) == nil && ws.ReadJSON(&message) == nil {
 		message = map[string]any{"type": "refused", "ref": message["ref"], "status": 503, "kind": "no_leader"}
 	}

@@ -17,7 +17,6 @@ import (
 
 // grantedButUnused returns a lease with the key "job" whose grant has arrived, and which Acquire has yet to return.
 func (s *script) grantedButUnused() *Lease {
-	s.ch.conn.supportsCalls = true
 	l := s.hold()
 	l.unused = true
 	l.request.Key = "job"
@@ -95,7 +94,6 @@ func TestAnUndoIsRepeatedUntilTheReleaseIsAnswered(t *testing.T) {
 	s.receive(`{"type":"cancelled","ref":"undo"}`)
 
 	s.reconnect()
-	s.ch.conn.supportsCalls = true
 	s.ch.resume(l, s.now)
 
 	s.expectMessages("cancel undo job, release -1")

@@ -152,7 +152,7 @@ type Template struct {
 	ChangedAt  time.Time  `json:"changed_at"`
 	ChangedBy  string     `json:"changed_by,omitempty"`
 	Definition Definition `json:"definition"`
-	// Pause is set while the template is paused. It needs storage format 5.
+	// Pause is set while the template is paused.
 	Pause Pause `json:"pause,omitzero"`
 	// Emptied says that a loss of data has emptied the quotas of the template's semaphores. RefillTemplate or the next
 	// period of a quota ends that.
@@ -242,19 +242,12 @@ type PauseChange struct {
 // PauseAll pauses a template, the templates wholly within its pattern, and the matching semaphores that would still
 // grant. What is paused already keeps its reason. It is safe to repeat.
 func (c *Client) PauseAll(ctx context.Context, pattern, reason string) (PauseAllResult, error) {
-	return c.freeze(ctx, resourcePath("templates", pattern, "/pause-all", nil), map[string]string{"reason": reason})
+	to := resourcePath("templates", pattern, "/pause-all", nil)
+	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, map[string]string{"reason": reason})
 }
 
 // ResumeAll is the reverse of PauseAll. It also ends the pauses that others have set.
 func (c *Client) ResumeAll(ctx context.Context, pattern string) (PauseAllResult, error) {
-	return c.freeze(ctx, resourcePath("templates", pattern, "/resume-all", nil), nil)
-}
-
-// freeze makes the request of PauseAll or ResumeAll.
-func (c *Client) freeze(ctx context.Context, path string, body any) (PauseAllResult, error) {
-	result, err := doJSON[PauseAllResult](ctx, c, http.MethodPost, path, nil, body)
-	if result.Failure != nil {
-		result.Failure.inferMayBeApplied()
-	}
-	return result, err
+	to := resourcePath("templates", pattern, "/resume-all", nil)
+	return doJSON[PauseAllResult](ctx, c, http.MethodPost, to, nil, nil)
 }

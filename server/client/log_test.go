@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -14,8 +13,6 @@ func TestALoggedLeaseHasItsIDAndNoSecret(t *testing.T) {
 	t.Parallel()
 	c := connect(t, start(t).addr)
 	lease := acquire(t, c, "db", client.Request{Limit: 2})
-	hold, err := dialChannel(t, c).Acquire(t.Context(), "db", client.Ask{})
-	testenv.NoError(t, err)
 	ofEngine := engine.Lease{Secret: lease.Secret}
 	ofEngine.ID = lease.ID
 
@@ -27,8 +24,6 @@ func TestALoggedLeaseHasItsIDAndNoSecret(t *testing.T) {
 		{lease.Grant, lease.ID, lease.Secret},
 		{&lease.Grant, lease.ID, lease.Secret},
 		{client.Lease{Grant: lease.Grant}, lease.ID, lease.Secret},
-		{hold, hold.ID, hold.Capability},
-		{*hold, hold.ID, hold.Capability},
 		{ofEngine, lease.ID, lease.Secret},
 		{&ofEngine, lease.ID, lease.Secret},
 	} {

@@ -13,6 +13,11 @@ import (
 	"time"
 )
 
+// Policy reads a policy.
+func (c *Client) Policy(ctx context.Context, name string) (Policy, error) {
+	return doJSON[Policy](ctx, c, http.MethodGet, resourcePath("policies", name, "", nil), nil, nil)
+}
+
 // AllPolicies is like Policies, but includes the policies that are built into the server.
 func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 	return pages[Policy](ctx, c, "/v1/policies", url.Values{"builtin": {"true"}})
@@ -62,8 +67,7 @@ func (c *Client) ModuleVersion(ctx context.Context, name, version string) ([]byt
 	from := resourcePath("policies", name, "", url.Values{"version": {version}})
 	module, err := c.read(ctx, http.MethodGet, from, http.Header{"Accept": {"application/wasm"}}, nil)
 	if err == nil && !strings.HasPrefix(fmt.Sprintf("%x", sha256.Sum256(module)), version) {
-		return nil, fmt.Errorf("the server did not send version %.12s of the policy %s: upgrade the server",
-			version, name)
+		return nil, fmt.Errorf("the server has not answered with version %.12s of the policy %s", version, name)
 	}
 	return module, err
 }
@@ -83,4 +87,20 @@ func (c *Client) CheckPolicyVersion(ctx context.Context, name string, module io.
 	query := url.Values{"inactive": {"true"}, "dry_run": {"true"}}
 	err := c.send(ctx, http.MethodPut, resourcePath("policies", name, "", query), nil, module, &r)
 	return r, err
+}
+
+// Evaluate is an invented request for EvaluatePolicy. Default: Requested is 1, Limit is 100, and Available is the
+// limit.
+type Evaluate struct {
+	Requested  int               `json:"requested,omitempty"`
+	Limit      int               `json:"limit,omitempty"`
+	Available  *int              `json:"available,omitempty"`
+	Waiting    int               `json:"waiting,omitempty"`
+	Attributes map[string]string `json:"attributes,omitempty"`
+	Config     string            `json:"config,omitempty"`
+}
+
+// EvaluatePolicy returns a policy's decision as JSON, and grants nothing.
+func (c *Client) EvaluatePolicy(ctx context.Context, name string, e Evaluate) (json.RawMessage, error) {
+	return doJSON[json.RawMessage](ctx, c, http.MethodPost, resourcePath("policies", name, "/evaluate", nil), nil, e)
 }

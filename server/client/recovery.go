@@ -19,7 +19,7 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 		Status string `json:"status"`
 	}
 	text, err := c.read(ctx, http.MethodGet, "/readyz", nil, nil)
-	if err != nil || text == nil {
+	if err != nil {
 		return Health{}, err
 	}
 	err = decode(text, &readiness)

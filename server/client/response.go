@@ -7,7 +7,6 @@ package client
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,8 +16,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 const (
@@ -115,13 +112,6 @@ func checkResponse(target string, response *http.Response, body []byte) error {
 		return errForeignResponse
 	}
 	return nil
-}
-
-// isStubResponse reports whether to accept a 204 in place of a result, because stub servers in users' tests may answer
-// every request that way. A renewal always needs a real result, and so does a call with callopt.WithStrict.
-func isStubResponse(ctx context.Context, target string, response *http.Response) bool {
-	needsResult := target == "/v1/renew" || callopt.IsStrict(ctx)
-	return response.StatusCode == http.StatusNoContent && !wasRedirected(response) && !needsResult
 }
 
 // wasRedirected reports whether a redirect was followed on the way to a response. A program's own transport may leave

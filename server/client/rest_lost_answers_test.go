@@ -119,7 +119,6 @@ var failuresOfPermitd = map[string]failure{
 	"permitd refuses":               {false, respondWith(412, `{"kind":"rev_mismatch"}`)},
 	"permitd's leader is lost":      {true, respondWith(503, `{"kind":"no_leader","may_be_applied":true}`)},
 	"permitd fails after the write": {true, respondWith(500, `{"kind":"internal","may_be_applied":true}`)},
-	"the leader of 0.15 is lost":    {true, respondWith(503, warningOf015)},
 }
 
 func allFailures() map[string]failure {

@@ -11,23 +11,6 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-const warningOf015 = `{"status":503,"kind":"no_leader","detail":"the leader lost its quorum or stopped; ` +
-	`the change may have been applied, so check before you repeat it; ` + "`permitd nodes` shows more" + `"}`
-
-func TestAFreezeThatAServerOf015StopsHalfwayMayHaveBeenApplied(t *testing.T) {
-	t.Parallel()
-	stub := httptest.NewServer(respondWith(http.StatusOK, `{"pattern":"a/*","failure":`+warningOf015+`}`))
-	defer stub.Close()
-	c, err := client.New(client.Config{URL: stub.URL})
-	testenv.NoError(t, err)
-	defer c.Close()
-
-	result, err := c.PauseAll(t.Context(), "a/*", "")
-
-	testenv.NoError(t, err)
-	checkWarning(t, "the freeze's failure", result.Failure, true)
-}
-
 func TestTheFieldMayBeAppliedCountsAndAQuoteOfItsSentenceDoesNot(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

@@ -12,18 +12,18 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Users test their programs against stubs of permitd. These tests fix which empty responses the client accepts.
+// A proxy or a stub may answer every request with an empty response. The client must not take that for a result.
 
-// callEveryMethod calls the client's REST methods against a stub, and returns their names by outcome.
+// callEveryMethod calls the client's REST methods against a stub, and returns the names of those that work.
 // Each argument is a sample of its type, or else the zero value.
-func callEveryMethod(t *testing.T, stub handlerTransport) (worked, failed []string) {
+func callEveryMethod(t *testing.T, stub handlerTransport) (worked []string) {
 	samples := map[reflect.Type]any{
 		reflect.TypeFor[context.Context](): t.Context(),
 		reflect.TypeFor[string]():          "name",
 		reflect.TypeFor[io.Reader]():       strings.NewReader("module"),
 	}
 	for method, function := range reflect.ValueOf(clientOfHandler(t, "http://a.test", stub)).Methods() {
-		usesChannel := slices.Contains([]string{"Acquire", "Consume", "Dial"}, method.Name)
+		usesChannel := slices.Contains([]string{"Acquire", "Consume"}, method.Name)
 		if usesChannel || function.Type().NumIn() == 0 {
 			continue
 		}
@@ -47,31 +47,14 @@ func callEveryMethod(t *testing.T, stub handlerTransport) (worked, failed []stri
 		}
 		if ok {
 			worked = append(worked, method.Name)
-		} else {
-			failed = append(failed, method.Name)
 		}
 	}
-	return worked, failed
+	return worked
 }
 
-func TestAStubMayAnswer204(t *testing.T) {
-	_, failed := callEveryMethod(t, func(w http.ResponseWriter, _ *http.Request) {
+func TestAStubMayAnswer204OnlyWherePermitdDoes(t *testing.T) {
+	worked := callEveryMethod(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
-	})
-	// Except for Renew, these also fail in release 0.7.
-	want := []string{"Grant", "Module", "ModuleVersion", "ReleaseWith", "Renew"}
-	if diff := cmp.Diff(want, failed); diff != "" {
-		t.Errorf("methods that fail (-want +got):\n%s", diff)
-	}
-}
-
-func TestAStubBehindARedirectMayAnswer204OnlyWherePermitdDoes(t *testing.T) {
-	worked, _ := callEveryMethod(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Host == "a.test" {
-			http.Redirect(w, r, "http://b.test"+r.URL.RequestURI(), http.StatusTemporaryRedirect)
-		} else {
-			w.WriteHeader(http.StatusNoContent)
-		}
 	})
 	want := []string{"Delete", "DeletePolicy", "DeleteTemplate", "RotateSecret"}
 	if diff := cmp.Diff(want, worked); diff != "" {
@@ -80,7 +63,7 @@ func TestAStubBehindARedirectMayAnswer204OnlyWherePermitdDoes(t *testing.T) {
 }
 
 func TestAStubMayNotAnswerAnEmpty200(t *testing.T) {
-	if worked, _ := callEveryMethod(t, func(http.ResponseWriter, *http.Request) {}); worked != nil {
+	if worked := callEveryMethod(t, func(http.ResponseWriter, *http.Request) {}); worked != nil {
 		t.Errorf("got no error from %v, want one from every method", worked)
 	}
 }

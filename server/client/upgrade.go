@@ -24,7 +24,7 @@ func (c *Client) FinishUpgrade(ctx context.Context) (UpgradeStatus, error) {
 }
 
 // RotateSecret replaces the cluster's signing secret: all signed tokens end, and leases stay. It needs an operate token
-// for all semaphores, and a finished upgrade.
+// for all semaphores.
 func (c *Client) RotateSecret(ctx context.Context) error {
 	return c.do(ctx, http.MethodPost, "/v1/secret/rotate", nil, nil, nil)
 }

@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net/http"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -27,9 +26,6 @@ const (
 	// The first readAheadBytesMax bytes of each body do not count.
 	bufferedBytesMax = 256 << 20
 )
-
-// burstInDetail finds the burst in a refusal of release 0.3, which has no field for it.
-var burstInDetail = regexp.MustCompile(`has the burst (\d+),`)
 
 // parseCosts checks Used and Estimate, and notes which budgets count a model's tokens.
 func (l *Limiter) parseCosts() (err error) {
@@ -181,15 +177,11 @@ func (l *Limiter) cutToBurst(cost map[string]int64, err error) (cut bool) {
 	if p == nil || p.Kind != client.KindCostExceedsBurst {
 		return false
 	}
-	burst := p.Burst
-	if m := burstInDetail.FindStringSubmatch(p.Detail); burst == 0 && m != nil {
-		burst, _ = strconv.ParseInt(m[1], 10, 64)
-	}
 	// If cost does not name the budget, the budget counts a cost of another name. That could be any of the estimates.
 	_, named := cost[p.Budget]
 	for budget := range l.cfg.Estimate {
-		if (budget == p.Budget || !named) && burst > 0 && cost[budget] > burst {
-			cost[budget] = burst
+		if (budget == p.Budget || !named) && p.Burst > 0 && cost[budget] > p.Burst {
+			cost[budget] = p.Burst
 			cut = true
 		}
 	}

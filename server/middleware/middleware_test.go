@@ -228,14 +228,13 @@ func TestNoSpellingOfAPathMakesAnotherRoutePass(t *testing.T) {
 	}
 }
 
-// A server of release 0.3 names the burst only in the text of its refusal.
-func TestAnEstimateIsCutToTheBurstThatRelease03Names(t *testing.T) {
+func TestAnEstimateIsCutToTheBurstOnce(t *testing.T) {
 	l := &Limiter{cfg: Config{Estimate: map[string]string{"a": "llm", "b": "llm"}}}
 	cost := map[string]int64{"a": 90, "b": 90}
 	err := &client.Problem{
 		Kind:   "cost_exceeds_burst",
 		Budget: "a",
-		Detail: "the budget a of s has the burst 50, and the request costs 90",
+		Burst:  50,
 	}
 
 	first := l.cutToBurst(cost, err)

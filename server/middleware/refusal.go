@@ -14,10 +14,6 @@ import (
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
-// A semaphore that has only a rate gets the largest possible limit, 1,000,000 permits. That number would confuse
-// callers, so the message that states it is rewritten. Only servers before 0.8 send that message.
-var largestLimitInUse = regexp.MustCompile(`^\d+ of 1000000 permits of (.*) are in use, \d+ requests wait`)
-
 // raiseAdvice ends the detail of cost_exceeds_burst.
 var raiseAdvice = regexp.MustCompile(`, or raise the (burst|quota)$`)
 
@@ -89,7 +85,7 @@ func detailForCallers(p *client.Problem) string {
 	case client.KindCostExceedsBurst:
 		return raiseAdvice.ReplaceAllString(detail, "")
 	}
-	return largestLimitInUse.ReplaceAllString(detail, "$1 grants nothing now")
+	return detail
 }
 
 // send answers with a problem of RFC 9457. Its member "error" is where the SDKs of model providers look for the reason.

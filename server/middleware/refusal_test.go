@@ -14,8 +14,7 @@ import (
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
-// The middleware passes the detail of permitd's refusal on to end users. It leaves out commands, and the limit of
-// 1000000 that a semaphore with only a rate has.
+// The middleware passes the detail of permitd's refusal on to end users. It leaves out commands.
 func TestCallersAreNotToldTheCommandsOfOperators(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ detail, want string }{
@@ -26,10 +25,6 @@ func TestCallersAreNotToldTheCommandsOfOperators(t *testing.T) {
 		"no command": {
 			detail: "db is full; wait that long",
 			want:   "db is full; wait that long",
-		},
-		"the limit of a rate": {
-			detail: "0 of 1000000 permits of db are in use, 2 requests wait; it is paused",
-			want:   "db grants nothing now; it is paused",
 		},
 	} {
 		problem := &client.Problem{Status: http.StatusLocked, Kind: "no_permit", Detail: test.detail}

@@ -36,7 +36,6 @@ var lostAnswerBugs = []struct{ name, file, right, wrong string }{
 		"a DELETE counts as safe to repeat", "rest.go",
 		"method == http.MethodGet || byHolder", "method == http.MethodGet || byHolder || MUTANT && method == http.MethodDelete",
 	},
-	{"the warning of 0.15 is missed", "errors.go", "\tp.inferMayBeApplied()", "\tif !MUTANT { p.inferMayBeApplied() }"},
 }
 
 func addLostAnswerMutants(mutants *Set) {

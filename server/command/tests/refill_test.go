@@ -11,24 +11,12 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/resend"
 	"github.com/permitd/permitd/server/internal/testio"
 )
 
 // refill fills a budget, and topup adds an amount to it. The exit codes are 64 (usage) and 69 (unavailable).
 // expectRun takes the wanted exit code, a text that must be printed, the standard input, and the arguments.
-
-func TestRefillTopUpAndPromoteSayWhenTheServerIsTooOld(t *testing.T) {
-	t.Parallel()
-	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/problem+json")
-		w.WriteHeader(http.StatusNotFound)
-		_, _ = io.WriteString(w, `{"status":404,"kind":"not_found","detail":"path not found"}`)
-	}))
-	defer old.Close()
-	expectRun(t, 64, "upgrade_required: an older release", "", "refill", "api", "--url", old.URL)
-	expectRun(t, 64, "upgrade_required: an older release", "", "topup", "api", "tokens", "5", "--url", old.URL)
-	expectRun(t, 64, "upgrade_required: an older release", "", "promote", "api", "id", "--url", old.URL)
-}
 
 // A proxy changes each of the first three definitions between the list and the refill. An idle name with a rate is
 // forgotten in the same way.
@@ -72,9 +60,7 @@ func TestATopUpIsSentOnlyOnce(t *testing.T) {
 			return // Both servers are ready.
 		}
 		sent.Add(1)
-		w.Header().Set("Content-Type", "application/problem+json")
-		w.WriteHeader(http.StatusServiceUnavailable)
-		_, _ = io.WriteString(w, `{"status":503,"kind":"no_leader","detail":"the leader did not answer"}`)
+		answerWithProblem(w, 503, `{"kind":"no_leader","may_be_applied":true,"detail":"`+resend.Warning+`"}`)
 	})
 	first, second := httptest.NewServer(failing), httptest.NewServer(failing)
 	defer first.Close()

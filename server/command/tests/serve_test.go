@@ -100,6 +100,22 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 	}
 }
 
+// A server that ignored such a variable would silently run with other limits than its operator has set.
+func TestServeRefusesTheVariableOfARemovedFlag(t *testing.T) {
+	for _, name := range []string{
+		"PERMITD_NODE_TIMEOUT", "PERMITD_MAX_REQUESTS", "PERMITD_MAX_CONNECTIONS", "PERMITD_METRICS_SEMAPHORES",
+		"PERMITD_WASM_ENGINE",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv(name, "1")
+
+			got := permitd(t, "", "serve", "--listen", "127.0.0.1:0", "--data", inMemory)
+
+			got.expectStderr(t, "serve", 78, "unknown variable "+name)
+		})
+	}
+}
+
 func TestSIGHUPReadsTokensAgainAndSIGTERMStops(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "tokens")

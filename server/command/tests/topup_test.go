@@ -65,7 +65,7 @@ func TestATopUpThatAnOlderLeaderRefusesSaysWhetherItMayHaveBeenApplied(t *testin
 
 			got := permitd(t, "", "topup", "api", "tokens", "5", "--key", "k", "--url", old.URL)
 
-			got.expectStderr(t, "the top-up", 64, "lacks --key: upgrade all servers")
+			got.expectStderr(t, "the top-up", 64, `too old for this library: it does not know the field "key"`)
 			if want := unanswered > 0; strings.Contains(got.stderr, "may have been applied") != want {
 				t.Errorf("got %q, want `may have been applied`: %t", got.stderr, want)
 			}

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrUnfinished is the cause with which to cancel the context of Acquire if the work was interrupted. If the lease has
-// an exclusive key, its release then frees that key for another attempt, provided that the server supports this.
+// an exclusive key, its release then frees that key for another attempt.
 var ErrUnfinished = errors.New("the work was interrupted")
 
 // ErrUnused is the cause with which to cancel the context of Acquire if no work will begin, although Acquire may
@@ -16,21 +16,11 @@ var ErrUnfinished = errors.New("the work was interrupted")
 var ErrUnused = errors.New("the work was given up before it began")
 
 type (
-	strictKey   struct{}
 	retryKey    struct{}
 	privateKey  struct{}
 	reasonKey   struct{}
 	validateKey struct{}
 )
-
-// WithStrict makes a call fail if it expects a result and gets 204 No Content. By default the client accepts that
-// status, for the sake of users' test stubs.
-func WithStrict(ctx context.Context) context.Context {
-	return context.WithValue(ctx, strictKey{}, true)
-}
-
-// IsStrict reports whether ctx comes from WithStrict.
-func IsStrict(ctx context.Context) bool { return ctx.Value(strictKey{}) != nil }
 
 // WithPrivateKey declares that no other call will use the request's idempotency key. Grant tells the server so by
 // sending the key as the ID of its call, and the server then keeps no place in the queue after a refusal.

@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
@@ -90,28 +89,14 @@ func readBalances(
 	ctx context.Context, c *client.Client, name, share string,
 ) (list []client.ShareBalance, ofTemplate bool, err error) {
 	list, err = cli.Collect(c.Balances(ctx, name, share))
-	p, refused := errors.AsType[*client.Problem](err)
-	if !refused {
-		return list, false, err
-	}
-	if p.Kind == client.KindNotFound {
-		// The server does not know the endpoint. p is a part of err, so this rewrites the error that is returned.
-		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "a release before 0.7 still runs on this server or on the leader: upgrade both" + proxyHint(name)
-		return list, false, err
-	}
 	mayBeTemplate := share == "" && strings.Contains(name, "*")
 	// A token that is for only some of a template's names is forbidden to read the pattern as a semaphore.
-	noSuchSemaphore := p.Kind == client.KindUnknownSemaphore || p.Kind == client.KindForbidden
+	noSuchSemaphore := cli.KindOf(err) == client.KindUnknownSemaphore || cli.KindOf(err) == client.KindForbidden
 	if !mayBeTemplate || !noSuchSemaphore {
 		return list, false, err
 	}
 	templateList, templateErr := cli.Collect(c.TemplateBalances(ctx, name))
-	switch cli.KindOf(templateErr) {
-	case semaphore.ErrUnknownTemplate.Kind: // The first error stands.
-		return list, false, err
-	case client.KindNotFound:
-		err = fmt.Errorf("a template's balances need release 0.8 on this server and on the leader: %w", err)
+	if cli.KindOf(templateErr) == client.KindUnknownTemplate { // The first error stands.
 		return list, false, err
 	}
 	return templateList, true, templateErr
@@ -146,13 +131,4 @@ func balanceRows(list []client.ShareBalance, terminal bool) (rows [][]string) {
 		})
 	}
 	return rows
-}
-
-// proxyHint returns a suffix for the error about an unknown route, if name has a slash. The cause may then be a reverse
-// proxy that mishandles the escaped slash, rather than an older release.
-func proxyHint(name string) string {
-	if !strings.Contains(name, "/") {
-		return ""
-	}
-	return "; or a proxy rewrites or refuses the %2F that stands for the / in this name"
 }

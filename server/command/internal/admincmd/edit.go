@@ -43,7 +43,7 @@ func editCommand(
 				old := currentDefinition(ctx, c, args[0]).Policy
 				warnings = policyWarnings(args[0], StepFor(old, policy), policy)
 				if len(old.Steps()) > 1 {
-					next["step"] = "same" // Without it, a leader before 0.16 would replace the whole list.
+					next["step"] = "same" // The server refuses a single policy for a list without it.
 				}
 			}
 			if err := patch(ctx, cmd, c, args[0], fields); err != nil {

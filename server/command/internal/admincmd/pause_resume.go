@@ -26,11 +26,7 @@ func NewPause() *cobra.Command {
 			if all {
 				return setAllPaused(r, cmd, args[0], true /* paused */, reason)
 			}
-			fields := map[string]any{"paused": true}
-			if reason != "" { // A server before 0.5 refuses the field.
-				fields["pause_reason"] = reason
-			}
-			return callPatch(r, cmd, args[0], fields)
+			return callPatch(r, cmd, args[0], map[string]any{"paused": true, "pause_reason": reason})
 		},
 	}
 	cmd.Flags().StringVar(&reason, "reason", "", "reason, shown by permitd why and permitd get, and logged")
@@ -72,7 +68,7 @@ func setAllPaused(r *cli.Remote, cmd *cobra.Command, pattern string, paused bool
 			result, err = c.ResumeAll(ctx, pattern)
 		}
 		if err != nil {
-			return explainMissingRoute(err, pattern)
+			return err
 		}
 		for _, change := range result.Changed {
 			cli.PrintNotice(cmd.ErrOrStderr(), "%s", describePauseChange(change, paused))

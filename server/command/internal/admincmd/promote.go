@@ -28,7 +28,7 @@ func NewPromote() *cobra.Command {
 				p, err := c.Promote(ctx, args[0], args[1], reason)
 				switch {
 				case err != nil:
-					return explainMissingRoute(err, args[0])
+					return err
 				case r.JSON:
 					return cli.PrintJSON(cmd.OutOrStdout(), p)
 				}

@@ -39,7 +39,7 @@ func refillCommand(
 				return errors.New("BUDGET or --share is empty; leave it out to fill all")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				return explainMissingRoute(refill(ctx, cmd, c, args[0], which), args[0])
+				return refill(ctx, cmd, c, args[0], which)
 			})
 		},
 	}
@@ -48,17 +48,6 @@ func refillCommand(
 	cmd.Flags().BoolVar(&which.Common, "common", false, "only the common budgets, and none of any tenant")
 	r.AddOutputFlags(cmd)
 	return cmd
-}
-
-// explainMissingRoute rewords err, in place, if the server or its leader is too old to have the route. name is the
-// semaphore or pattern in the request's path.
-func explainMissingRoute(err error, name string) error {
-	p, ok := errors.AsType[*client.Problem](err)
-	if ok && (p.Kind == client.KindNotFound || p.Kind == client.KindMethodNotAllowed) {
-		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "an older release still runs on this server or on the leader: upgrade both" + proxyHint(name)
-	}
-	return err
 }
 
 // NewRefill returns the command permitd refill.

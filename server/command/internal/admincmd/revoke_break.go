@@ -170,8 +170,7 @@ func holderQuestion(ctx context.Context, c *client.Client, name, id string) (str
 
 // waiterQuestion returns the question whether to remove the waiter id, or "" if it does not wait for the semaphore.
 func waiterQuestion(ctx context.Context, c *client.Client, name, id string) string {
-	// An error counts as no waiter. A server that is too old for this call cannot remove waiters either.
-	answer, _ := c.Why(ctx, id)
+	answer, _ := c.Why(ctx, id) // An error counts as no waiter.
 	for _, e := range answer.Items {
 		w := e.Steps[0] // The first step of an explanation is the waiter itself.
 		if (w.ID == id || w.FirstID == id) && w.Permits[name] > 0 {

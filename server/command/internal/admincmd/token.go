@@ -114,9 +114,8 @@ func newRotateSecret() *cobra.Command {
 				return err
 			}
 			return r.CallServer(cmd, cli.UploadTimeout, func(ctx context.Context, c *client.Client) error {
-				err := c.RotateSecret(ctx)
-				if err != nil {
-					return cli.ExplainOlderRelease(err, "upgrade all servers, then run `permitd upgrade finish`")
+				if err := c.RotateSecret(ctx); err != nil {
+					return err
 				}
 				fmt.Fprintln(cmd.OutOrStdout(),
 					"replaced: all signed tokens have ended. Take a new backup, since a restore brings its secret back")

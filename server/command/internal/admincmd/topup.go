@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/parse"
@@ -97,11 +96,7 @@ func sendTopUp(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, name string, t client.TopUp,
 ) (client.ToppedUp, error) {
 	if t.Key == "" {
-		result, err := c.TopUp(ctx, name, t)
-		if topUpUnanswered(err) && !errors.Is(err, client.ErrMayBeApplied) { // A server before 0.15 does not warn.
-			return result, fmt.Errorf("%w\nthe top-up may have been applied, so check the balance before you repeat it", err)
-		}
-		return result, explainRefusedTopUp(err, name)
+		return c.TopUp(ctx, name, t)
 	}
 	stop := cli.ShowWait(cmd, "the server; retrying the top-up for up to "+parse.FormatDuration(cli.RequestTimeout))
 	defer stop()
@@ -113,7 +108,6 @@ func sendTopUp(
 		unanswered = unanswered || topUpUnanswered(err)
 		return result, err
 	})
-	err = explainRefusedTopUp(err, name)
 	if err != nil && unanswered {
 		return result, fmt.Errorf("%w\nthe top-up may have been applied, so repeat it only with the same --key", err)
 	}
@@ -131,17 +125,6 @@ func topUpUnanswered(err error) bool {
 // topUpMayWorkLater reports whether a top-up that failed with err is worth retrying. Unlike a release, a top-up is not
 // retried after a reverse proxy's 404, which more likely means a wrong URL.
 func topUpMayWorkLater(err error) bool { return releaseMayWorkLater(err) && !cli.IsNotFound(err) }
-
-// explainRefusedTopUp rewords the answer of a release that lacks the route, or the fields key and reason. Such a
-// release marks an unknown field only by the wording of its answer.
-func explainRefusedTopUp(err error, name string) error {
-	p, ok := errors.AsType[*client.Problem](err)
-	if ok && strings.HasPrefix(p.Detail, "unknown field") {
-		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "the leader runs an older release, which lacks --" + p.Field + ": upgrade all servers"
-	}
-	return explainMissingRoute(err, name)
-}
 
 func printTopUp(out io.Writer, t *client.ToppedUp, budgetLabel string, undo bool) error {
 	text := fmt.Sprintf("Added %d to %s.", t.Added, budgetLabel)

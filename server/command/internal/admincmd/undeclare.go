@@ -26,7 +26,7 @@ func NewUndeclare() *cobra.Command {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 				s, err := c.Undeclare(ctx, args[0])
 				if err != nil {
-					return explainMissingRoute(err, args[0])
+					return err
 				}
 				return printSemaphore(r, cmd, s)
 			})

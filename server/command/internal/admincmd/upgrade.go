@@ -6,8 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
@@ -19,27 +17,9 @@ func NewUpgrade() *cobra.Command {
 		newUpgradeStep("status", "Show the cluster's storage format", (*client.Client).UpgradeStatus),
 		newUpgradeStep("finish",
 			"Switch to the newest storage format; older releases cannot use the cluster afterwards",
-			finishUpgrade),
+			(*client.Client).FinishUpgrade),
 	)
 	return cmd
-}
-
-// finishUpgrade switches the cluster to the newest storage format. A leader of an older release would report success
-// without knowing that format. So it is an error if the server that was asked knows a newer format than the leader.
-func finishUpgrade(c *client.Client, ctx context.Context) (client.UpgradeStatus, error) {
-	serverStatus, err := c.UpgradeStatus(ctx)
-	// The token may lack the scope "read". This program's newest format then stands in for the server's.
-	if err != nil {
-		serverStatus.Newest = quorum.NewestFormat()
-	}
-	status, err := c.FinishUpgrade(ctx)
-	if err == nil && status.Newest < serverStatus.Newest {
-		err = &client.Problem{
-			Kind:   semaphore.ErrUpgradeRequired.Kind,
-			Detail: "an older release still runs on the leader: upgrade all servers first",
-		}
-	}
-	return status, err
 }
 
 func newUpgradeStep(
@@ -51,7 +31,6 @@ func newUpgradeStep(
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 				status, err := request(c, ctx)
-				err = cli.ExplainOlderRelease(err, "upgrade all servers first")
 				switch {
 				case err != nil:
 					return err
@@ -62,10 +41,6 @@ func newUpgradeStep(
 						"storage format %d; once all servers are upgraded, `permitd upgrade finish` switches to %d\n",
 						status.Format, status.Newest)
 					cli.RemindOfURL(cmd, "permitd upgrade finish")
-				case status.Newest < quorum.NewestFormat():
-					fmt.Fprintf(cmd.OutOrStdout(),
-						"storage format %d, up to date for the older release that this server runs\n",
-						status.Format)
 				default:
 					fmt.Fprintf(cmd.OutOrStdout(), "storage format %d, up to date\n", status.Format)
 				}

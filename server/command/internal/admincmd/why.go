@@ -32,9 +32,6 @@ func NewWhy() *cobra.Command {
 				stop := cli.ShowWait(cmd, "the server")
 				answer, err := c.Why(ctx, strings.Join(args, ""))
 				stop()
-				if p, ok := errors.AsType[*client.Problem](err); ok && p.Kind == client.KindNotFound {
-					p.Detail = "this server is older than 0.5 and cannot explain waits; permitd line NAME and permitd ps NAME list who waits and who holds"
-				}
 				switch {
 				case cli.KindOf(err) == client.KindQuorumUnavailable:
 					return explainLostQuorum(r, err)

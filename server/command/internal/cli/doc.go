@@ -14,5 +14,4 @@
 //	log_queue.go         output that never blocks
 //	help.go              --help and wrapped text
 //	completion.go        completion in the shell
-//	deprecated.go        the hidden flags of release 0.1
 package cli

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
@@ -120,7 +119,7 @@ func (r *Remote) CallServer(
 			p.Detail += ", and permitd template manages patterns"
 		}
 	}
-	return WithExitCode(ExplainOldLeader(err))
+	return WithExitCode(err)
 }
 
 // KindOf returns the Kind of the *client.Problem in err, or "" if err has none.
@@ -135,17 +134,6 @@ func KindOf(err error) string {
 func IsNotFound(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
 	return ok && p.Status == http.StatusNotFound
-}
-
-// ExplainOlderRelease rewords a 404 in err, in place, to say that the server is too old for the route. It leaves the
-// kind "unexpected" alone, which marks an answer that is not in permitd's format, such as a proxy's.
-func ExplainOlderRelease(err error, advice string) error {
-	p, ok := errors.AsType[*client.Problem](err)
-	if ok && p.Status == http.StatusNotFound && p.Kind != client.KindUnexpected {
-		p.Kind = semaphore.ErrUpgradeRequired.Kind
-		p.Detail = "an older release still runs on this server or on the leader: " + advice
-	}
-	return err
 }
 
 // Millis converts the milliseconds of the API to a duration.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 func must[T any](value T, err error) T {
@@ -146,7 +147,7 @@ func TestTemplateForChoosesAsTheServerDoes(t *testing.T) {
 	for _, pattern := range []string{"a*", "*b", "a*b", "ab*", "*ü*", "a**", "abc"} {
 		must(c.PutTemplate(t.Context(), pattern, client.Definition{Limit: 1}, 0))
 	}
-	templates := must(listTemplates(t.Context(), c))
+	templates := must(cli.Collect(c.Templates(t.Context())))
 	for _, name := range []string{"a", "b", "ab", "abc", "abcb", "axb", "aü", "üb"} {
 		got := TemplateFor(templates, name).Pattern
 		want := must(c.Semaphore(t.Context(), name)).Status.Template

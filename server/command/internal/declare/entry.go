@@ -74,8 +74,7 @@ type definitionEntry struct {
 	checkResults map[client.Definition]error
 }
 
-// entries returns the file's semaphores and then its templates, each sorted by name. Paused templates come last,
-// which is the order that earlier releases print.
+// entries returns the file's semaphores and then its templates, each sorted by name.
 func (f *File) entries() (entries []*definitionEntry) {
 	for _, name := range slices.Sorted(maps.Keys(f.Semaphores)) {
 		entries = append(entries, &definitionEntry{
@@ -85,15 +84,7 @@ func (f *File) entries() (entries []*definitionEntry) {
 			written: f.Semaphores[name],
 		})
 	}
-	var unpaused, paused []string
 	for _, pattern := range slices.Sorted(maps.Keys(f.Templates)) {
-		if f.Templates[pattern].Paused {
-			paused = append(paused, pattern)
-		} else {
-			unpaused = append(unpaused, pattern)
-		}
-	}
-	for _, pattern := range slices.Concat(unpaused, paused) {
 		entries = append(entries, &definitionEntry{
 			section: sectionTemplates,
 			name:    pattern,
@@ -186,11 +177,6 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 		return err
 	}
 	s, err := c.Semaphore(ctx, e.name)
-	// A server before 0.6 answers 404 for a name that a template covers but nobody uses.
-	if t := TemplateFor(templates, e.name); err != nil && t != nil {
-		s.Status.Template = t.Pattern
-		s.Definition = t.Definition
-	}
 	e.replaces = []client.Definition{s.Definition}
 	e.rev = s.Rev
 	e.before = s.Definition

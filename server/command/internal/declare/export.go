@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
 // Export returns what is declared on a server, with the active module of each policy. If all is true, it adds the
@@ -25,7 +26,7 @@ func Export(ctx context.Context, c *client.Client, all bool, warn func(string)) 
 			f.Semaphores[s.Name] = withoutDefaults(s.Definition)
 		}
 	}
-	templates, err := listTemplates(ctx, c)
+	templates, err := cli.Collect(c.Templates(ctx))
 	if err != nil {
 		return nil, err
 	}

@@ -65,7 +65,7 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 	entries := f.entries()
 	var templates []client.Template
 	if len(entries) > 0 || len(modules.replacements) > 0 {
-		if templates, err = listTemplates(ctx, c); err != nil {
+		if templates, err = cli.Collect(c.Templates(ctx)); err != nil {
 			return err
 		}
 	}
@@ -118,20 +118,6 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 		}
 	}
 	return problems.orNil()
-}
-
-// listTemplates returns the templates that c's token may read, sorted by pattern.
-func listTemplates(ctx context.Context, c *client.Client) (all []client.Template, _ error) {
-	for t, err := range c.Templates(ctx) {
-		// An older server has no route for templates. But a 404 of the kind "unexpected" is not from permitd.
-		if isNotFound(err) && problemOf(err).Kind != client.KindUnexpected {
-			return nil, nil
-		} else if err != nil {
-			return nil, err
-		}
-		all = append(all, t)
-	}
-	return all, nil
 }
 
 var errTooManyTemplates = invalid("the server keeps at most %d templates", semaphore.TemplatesMax)
@@ -246,7 +232,7 @@ func (im *Importer) checkEntry(
 		}
 	}
 	if err != nil && !isRevMismatch(err) {
-		problems.add(cli.ExplainOldLeader(err), e.section, e.name)
+		problems.add(err, e.section, e.name)
 	}
 	return len(problems.all) == problemsBefore
 }

@@ -232,9 +232,6 @@ func (im *Importer) checkModules(
 				check = c.CheckPolicyVersion
 			}
 			_, err := check(ctx, name, bytes.NewReader(wasm))
-			if p.Name == "" && name == policies.ChainName { // An older leader would run that module for each list.
-				err = checkNewPolicyName(name)
-			}
 			serverAccepts := err == nil
 			if !isPinned && problemOf(err).Stage == policies.StageInstantiate {
 				// The module may refuse only configurations that the file replaces. checkReplacements finds that out.

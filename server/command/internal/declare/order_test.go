@@ -241,17 +241,3 @@ func TestARefusedLoweringHoldsNothingBackAndEachWriteIsReportedBeforeTheNext(t *
 		t.Errorf("writes and reports (-want +got):\n%s", diff)
 	}
 }
-
-func TestTemplatesThatDoNotOverlapAreReportedInTheOrderOfEarlierReleases(t *testing.T) {
-	t.Parallel()
-	f := fileOf("templates: {c*: {limit: 1}, a*: {limit: 1, paused: true}, b*: {limit: 1}}")
-
-	var got []string
-	for _, e := range inWriteOrder(f.entries()) {
-		got = append(got, e.name)
-	}
-
-	if want := []string{"b*", "c*", "a*"}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}

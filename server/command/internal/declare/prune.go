@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -53,7 +54,7 @@ func reasonToKeep(s *client.Semaphore, subject string) string {
 
 // templatesAfter returns the server's templates as they are once the entries are applied, sorted by pattern.
 func templatesAfter(ctx context.Context, c *client.Client, entries []*definitionEntry) ([]client.Template, error) {
-	templates, err := listTemplates(ctx, c)
+	templates, err := cli.Collect(c.Templates(ctx))
 	if err != nil {
 		return nil, err
 	}

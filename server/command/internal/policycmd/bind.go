@@ -155,7 +155,7 @@ func bind(
 			delete(fields, "version") // A step that moves keeps its pin too.
 		}
 	case field == "policy" && len(known.Policy.Steps()) > 1:
-		fields["step"] = "same" // Without it, a leader before 0.16 would replace the whole list.
+		fields["step"] = "same" // The server refuses a single policy for a list without it.
 	}
 	if err := sendBinding(ctx, r, cmd, c, name, field, fields, before); err != nil {
 		return err

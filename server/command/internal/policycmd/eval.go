@@ -174,7 +174,7 @@ func askDefinitions(
 	if len(modules) == 0 {
 		cli.Warn(cmd, "%s has no policy in the file", name)
 	}
-	err = withHost(cmd, func(host *policies.Host) error {
+	err = withHost(func(host *policies.Host) error {
 		outcomes, err = host.EvaluateSemaphore(cmd.Context(), s, modules, questions)
 		if err != nil && outcomes == nil {
 			return cli.ExitWith(cli.ExitData, fmt.Errorf("%s: %w", name, err))

@@ -64,7 +64,7 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 	if err != nil {
 		return err
 	}
-	err = withHost(cmd, func(host *policies.Host) error { return try(host, module) })
+	err = withHost(func(host *policies.Host) error { return try(host, module) })
 	if r, ok := errors.AsType[*policies.Refusal](err); ok {
 		return cli.ExitWith(cli.ExitData, &client.Problem{
 			Kind:  client.KindInvalidModule,
@@ -78,8 +78,8 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 }
 
 // withHost calls use with a host for policies in this process.
-func withHost(cmd *cobra.Command, use func(*policies.Host) error) (err error) {
-	host, err := policies.New(policies.Config{Engine: wasmEngineOf(cmd)})
+func withHost(use func(*policies.Host) error) (err error) {
+	host, err := policies.New(policies.Config{})
 	if err != nil {
 		return cli.ExitWith(cli.ExitInternal, err)
 	}

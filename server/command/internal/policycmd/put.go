@@ -52,12 +52,6 @@ func newPolicyPut() *cobra.Command {
 				if version != "" {
 					return activateVersion(ctx, r, cmd, c, args[0], version)
 				}
-				// A leader before 0.16 would accept this name, and then run the module in place of each list.
-				if args[0] == policies.ChainName {
-					if _, err := c.Policy(ctx, args[0]); err != nil {
-						return cli.ExitWith(cli.ExitUsage, fmt.Errorf("the name %s is reserved for lists", args[0]))
-					}
-				}
 				module, err := readModule(cmd, args[1], cli.ExitUsage)
 				if err != nil {
 					return err

@@ -21,7 +21,7 @@ import (
 
 const (
 	// runsVariable lists the runs around a job as JSON, the innermost first. Its name does not begin with PERMITD_,
-	// because the job may start a server of an earlier release, which would refuse it as unknown.
+	// because the job may start a server, which refuses such a variable if it belongs to no flag.
 	runsVariable = "_PERMITD_RUNS"
 	// runsBytesMax bounds that list, in bytes. Linux starts no program that has a variable of 128 KiB.
 	runsBytesMax = 120 << 10

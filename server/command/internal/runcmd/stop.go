@@ -18,7 +18,6 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/job"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -214,7 +213,7 @@ func (r *runOptions) reportLoss(
 		cli.PrintNotice(stderr, "the server no longer has the lease, perhaps after a loss of data; %s; "+
 			"if you use several URLs, `permitd nodes` checks that they belong to one cluster", action)
 	default:
-		ctx, cancel := context.WithTimeout(callopt.WithStrict(context.Background()), diagnosisTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), diagnosisTimeout)
 		defer cancel()
 		// The server's own reason explains more than a connection that was closed.
 		readyErr := c.Ready(ctx)

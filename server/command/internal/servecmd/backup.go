@@ -40,8 +40,7 @@ func NewBackup() *cobra.Command {
 			var backup []byte
 			err := r.CallServer(cmd, backupTimeout, func(ctx context.Context, c *client.Client) (err error) {
 				backup, err = c.Backup(ctx)
-				return cli.ExplainOlderRelease(err,
-					"upgrade both, or take Redis snapshots, or stop the server and copy permitd.db")
+				return err
 			})
 			if err != nil {
 				return err

@@ -72,7 +72,7 @@ func (s *serveOptions) withDeclareCheck(seed seedFunc, host *policies.Host) seed
 	checked := false // An election may be repeated, and the check can be slow, so it runs only once.
 	return func(ctx context.Context) (map[string]string, error) {
 		records, err := seed(ctx)
-		// If there are records, they were migrated from release 0.1, so the cluster does not start empty.
+		// If there are records, they were migrated from storage format 1, so the cluster does not start empty.
 		if err != nil || records != nil || checked {
 			return records, err
 		}

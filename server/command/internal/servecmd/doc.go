@@ -8,6 +8,5 @@
 //	move_in*.go           --from-redis and --from-data, which move the data before the server starts
 //	log.go, traces.go     the log and OpenTelemetry
 //	store*.go, redis.go   the store, which serve, move and restore open
-//	migrate.go            the data of release 0.1
-//	deprecated.go         the flags of release 0.1
+//	migrate.go            the data of storage format 1
 package servecmd

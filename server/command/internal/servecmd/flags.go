@@ -44,7 +44,6 @@ type serveOptions struct {
 	logLeases         bool
 	logFormat         string
 	oldServersStopped bool
-	deprecated        deprecatedOptions
 
 	// emptyLists names the flags that were given an empty list.
 	emptyLists []string
@@ -127,8 +126,7 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.logFormat, "log-format", "text",
 		"format of the log: text or json")
 	flags.BoolVar(&s.oldServersStopped, "old-servers-stopped", false,
-		"confirm that no server of release 0.1 runs, so that its data on Redis can be migrated")
-	s.deprecated.addFlags(cmd)
+		"confirm that no server runs on storage format 1, so that the data on Redis can be migrated")
 	cli.BindEnvironment(flags)
 }
 
@@ -195,6 +193,5 @@ func (s *serveOptions) serverConfig(log *slog.Logger, memoryLimit int) (cfg serv
 	if cfg.TrustedProxies, err = clientaddr.ParseProxies(s.proxies); err != nil {
 		return cfg, cli.Misconfigured("--trusted-proxies: %w", err)
 	}
-	err = s.deprecated.apply(&cfg, log)
-	return cfg, err
+	return cfg, nil
 }

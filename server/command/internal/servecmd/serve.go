@@ -121,7 +121,7 @@ func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *
 	cfg.Engine.Seed = s.migrateFormat1(cfg.Engine.Nodes, log)
 
 	// 5. Create the server. A move locks the other servers out, so it comes after all that can fail.
-	if cfg.Policies, err = policies.New(policies.Config{Engine: s.deprecated.wasmEngine.Engine, Log: log}); err != nil {
+	if cfg.Policies, err = policies.New(policies.Config{Log: log}); err != nil {
 		return cli.ExitWith(cli.ExitInternal, fmt.Errorf("policies: %w", err))
 	}
 	defer func() { _ = cfg.Policies.Close() }() // The server has closed it, unless the start failed.

@@ -1,0 +1,124 @@
+package client_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/server/client"
+)
+
+// From failover_test.go, mock returns the address of a server with a handler.
+
+// checkTooOld checks that err is of the kind upgrade_required, names the reason, and lets no program fail open.
+func checkTooOld(t *testing.T, call string, err error, reason string) {
+	t.Helper()
+	want := "upgrade_required: the server is too old for this library: " + reason
+	if _, ok := errors.AsType[*client.Problem](err); !ok || err.Error() != want || client.IsUnavailable(err) {
+		t.Errorf("%s: got %v, want the Problem %q", call, err, want)
+	}
+}
+
+// announcing is a server that sends a welcome with these features. It passes the first message of each connection to
+// heard, or "" if the client closes the connection without one.
+func announcing(features []string, heard chan<- string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ws, err := new(websocket.Upgrader).Upgrade(w, r, nil)
+		if err != nil {
+			return
+		}
+		defer func() { _ = ws.Close() }()
+		_ = ws.WriteJSON(map[string]any{"type": "welcome", "features": features}) // The call shows a failure.
+		_, text, _ := ws.ReadMessage()
+		heard <- string(text)
+	}
+}
+
+// Acquire may wait for a day, so it would hang if the client retried.
+func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
+	t.Parallel()
+	required := strings.Fields("revoke budgets consume calls exclusive_key nested_in release_call unfinished stay rate")
+	for i, missing := range required {
+		t.Run(missing, func(t *testing.T) {
+			t.Parallel()
+			heard := make(chan string, 10)
+			c := connect(t, mock(t, announcing(slices.Delete(slices.Clone(required), i, i+1), heard)))
+			request := client.Request{Rate: "5/m", Cost: map[string]int64{"tokens": 9}}
+
+			_, acquireErr := c.Acquire(t.Context(), "db", request)
+			_, consumeErr := c.Consume(t.Context(), "db", request)
+
+			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.22 or later")
+			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.22 or later")
+			for range 2 {
+				if text := <-heard; text != "" {
+					t.Errorf("the server got %s, want no message", text)
+				}
+			}
+		})
+	}
+}
+
+func TestAServerThatIsTooOldIsSkippedForAnother(t *testing.T) {
+	t.Parallel()
+	list := mock(t, announcing(nil, make(chan string, 10))) + "," + start(t).addr
+
+	acquire(t, connect(t, list), "db", client.Request{Limit: 1, Wait: client.NoWait})
+}
+
+func TestAFieldThatTheServerLacksIsNotLeftOutOverREST(t *testing.T) {
+	t.Parallel()
+	amounts := map[string]int64{"tokens": 9}
+	grant := func(r client.Request) func(*client.Client) error {
+		return func(c *client.Client) error {
+			_, err := c.Grant(t.Context(), "db", r)
+			return err
+		}
+	}
+	for field, call := range map[string]func(*client.Client) error{
+		"cost": grant(client.Request{Cost: amounts}),
+		"rate": grant(client.Request{Rate: "5/m"}),
+		"stay": grant(client.Request{Key: "k", Stay: time.Second}),
+		"used": func(c *client.Client) error {
+			_, err := c.ReleaseWith(t.Context(), "a.b", client.ReleaseOptions{Used: amounts})
+			return err
+		},
+	} {
+		var requests atomic.Int64
+		addr := mock(t, func(w http.ResponseWriter, _ *http.Request) {
+			requests.Add(1)
+			w.WriteHeader(http.StatusBadRequest)
+			fmt.Fprintf(w, `{"kind":"bad_request","field":"%s","detail":"unknown field \"%[1]s\""}`, field)
+		})
+
+		err := call(connect(t, addr))
+
+		checkTooOld(t, field, err, fmt.Sprintf("it does not know the field %q", field))
+		if got := requests.Load(); got != 1 {
+			t.Errorf("%s: the server got %d requests, want 1", field, got)
+		}
+	}
+}
+
+func TestACallersMisspelledFieldIsNotBlamedOnTheServer(t *testing.T) {
+	t.Parallel()
+	c := connect(t, start(t).addr)
+	acquire(t, c, "db", client.Request{Limit: 1})
+	list := &client.Binding{Name: "builtin:chain", Config: `[{"name":"builtin:size","konfig":""}]`}
+
+	_, patchErr := c.Patch(t.Context(), "db", map[string]any{"limmit": 2})
+	_, putErr := c.Put(t.Context(), "db", client.Definition{Limit: 1, Policy: list}, 0)
+
+	for _, err := range []error{patchErr, putErr} {
+		if !errors.Is(err, client.ErrInvalid) {
+			t.Errorf("got %v, want ErrInvalid", err)
+		}
+	}
+}
