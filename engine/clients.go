@@ -173,20 +173,22 @@ func (c *clients) mayHaveSent(seq int64) bool {
 	return seq != 0 && (c.link != nil || seq <= c.disconnectSeq)
 }
 
-// awaitLeader waits until this server is connected to a leader, or ctx ends.
-func (c *clients) awaitLeader(ctx context.Context) error {
+// awaitLeader waits until this server is connected to a leader. It returns false if ctx ends or failed is closed first.
+func (c *clients) awaitLeader(ctx context.Context, failed <-chan struct{}) bool {
 	for {
 		c.mu.Lock()
 		connected := c.link != nil
 		nextConnect := c.nextConnect
 		c.mu.Unlock()
 		if connected {
-			return nil
+			return true
 		}
 		select {
 		case <-nextConnect:
+		case <-failed:
+			return false
 		case <-ctx.Done():
-			return ctx.Err()
+			return false
 		}
 	}
 }

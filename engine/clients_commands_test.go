@@ -8,27 +8,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
 // These tests cover edge cases of commands, which are the acquires, renewals, releases and cancels that a server sends
 // to the leader. A consume is an acquire that only pays a cost.
-
-// A server starts while its node is down, so it cannot know whether the storage format allows consumes. It must answer
-// ErrNoLeader, after which a client retries, and not ErrUpgradeRequired.
-func TestAConsumeBeforeTheFormatIsKnownCanBeRetried(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		wire, nodes := newWiredNode()
-		wire.Set(quorumtest.Silence)
-		e, err := Open(Config{Nodes: nodes, Now: newTestClock()})
-		testenv.NoError(t, err)
-		defer e.Close()
-
-		requestLease(e, consumeRequest("api", 1 /* cost */), notRenewed).expectFailure(t, ErrNoLeader)
-	})
-}
 
 // A consume holds no permit, so its caller must get nothing that says otherwise.
 func TestAConsumeGetsNoLeaseStringAndNoValidity(t *testing.T) {

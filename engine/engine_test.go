@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -122,3 +123,6 @@ func TestAReleaseServesTheNextInLine(t *testing.T) {
 		}
 	})
 }
+
+// unguarded is a Guard that allows everything.
+func unguarded(*semaphore.Lease) error { return nil }

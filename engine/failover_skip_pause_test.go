@@ -235,32 +235,6 @@ func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T
 	}
 }
 
-// A successor grants a lease and dies, and the node loses that lease. In format 3, the first leader has no list of the
-// followers that must vouch for it, so it must not trust its memory.
-func TestStorageFormat3PausesBecauseItListsNoFollowers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		w := newWorld(t, 1)
-		w.nodes = w.nodes[:1]
-		conn, _ := w.nodes[0].Connect(t.Context())
-		cluster := quorum.Cluster{Name: "a single node; format 3"} // A vote stores this name, which sets the format.
-		if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, cluster); err != nil {
-			t.Fatal(err)
-		}
-		leader, successor := w.start("leader"), w.start("successor")
-		mustAcquire(t, leader, "long", time.Hour)
-		w.freeze(leader)
-		time.Sleep(5 * time.Second)
-		mustAcquire(t, successor, "forgotten", time.Hour)
-		w.kill(successor)
-		w.failOverToEmptyNode()
-		w.heal(leader)
-		time.Sleep(10 * time.Second)
-		if got := leader.Resting(); got < 59*time.Minute || leader.Format() != 3 {
-			t.Errorf("got a pause of %v in format %d, want 1h in format 3", got, leader.Format())
-		}
-	})
-}
-
 // A follower vouches in a report that it writes to the node. Here its reports are dropped, which stands in for a
 // follower of release 0.9, whose reports do not vouch.
 func TestAFollowerThatDoesNotVouchCausesThePause(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/history"
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 )
@@ -123,9 +122,7 @@ func newRecorder(l *leader) *recorder {
 
 // put adds a small record to the batch of this round. Like the methods down to endRound, it runs in the leader's loop.
 func (r *recorder) put(key, value string) {
-	if r.leader.reign.Format() >= storage.FormatHistory {
-		r.leader.entries = append(r.leader.entries, Entry{Key: key, Value: value})
-	}
+	r.leader.entries = append(r.leader.entries, Entry{Key: key, Value: value})
 }
 
 func (r *recorder) putTimeline() {
@@ -246,7 +243,7 @@ func (r *recorder) run() {
 		case <-saveDue:
 			saveDue = nil
 			err := r.save()
-			if err == nil && r.changed && r.leader.reign.Format() >= storage.FormatHistory {
+			if err == nil && r.changed {
 				saveDue = time.After(saveAfter) // The save is retried until the nodes have room.
 			}
 		case job := <-r.jobs:
@@ -306,9 +303,7 @@ func (r *recorder) drain(whileTaking func(now time.Duration)) error {
 	return nil
 }
 
-func (r *recorder) canStore() bool {
-	return r.leader.reign.Format() >= storage.FormatHistory && !r.leader.reign.LowMemory()
-}
+func (r *recorder) canStore() bool { return !r.leader.reign.LowMemory() }
 
 // save stores the leases that have ended, one batch at a time, so that grants pass in between.
 func (r *recorder) save() error {

@@ -136,31 +136,27 @@ func TestHistoryWaitsInMemoryUntilTheNodesHaveRoom(t *testing.T) {
 	})
 }
 
-// Both commands end the reign on purpose, here halfway through 200 leases. Unlike a crash, that must leave no gap.
-func TestANewSecretAndAnUpgradeKeepTheLastLeasesInTheHistory(t *testing.T) {
-	for name, change := range changesOfLeader {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			wire, nodes := newWiredNode()
-			useFormat4(t, nodes[0])
-			e := open(t, Config{Nodes: nodes, Now: newTestClock()})
-			wire.Set(slowBy(5 * time.Millisecond))
-			time.Sleep(peersConnectWithin)
-			changed := make(chan error, 1)
-			const leases = 200
-			for i := range leases { // The node is slow, so leases go on ending while the history is stored.
-				c := requestLease(e, mutexRequest("db", time.Minute), autoRenewed)
-				c.awaitGrant(t)
-				c.Cancel()
-				if i == leases/2 {
-					go func() { changed <- change(e, t.Context()) }()
-				}
+// RotateSecret ends the reign on purpose, here halfway through 200 leases. Unlike a crash, that must leave no gap.
+func TestANewSecretKeepsTheLastLeasesInTheHistory(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		wire, nodes := newWiredNode()
+		e := open(t, Config{Nodes: nodes, Now: newTestClock()})
+		wire.Set(slowBy(5 * time.Millisecond))
+		changed := make(chan error, 1)
+		const leases = 200
+		for i := range leases { // The node is slow, so leases go on ending while the history is stored.
+			c := requestLease(e, mutexRequest("db", time.Minute), autoRenewed)
+			c.awaitGrant(t)
+			c.Cancel()
+			if i == leases/2 {
+				go func() { changed <- e.RotateSecret(t.Context()) }()
 			}
-			err := <-changed
-			h, _ := e.History(t.Context(), HistoryFilter{Semaphore: "db", Count: 2 * leases})
-			if err != nil || len(h.Entries) != leases || len(h.Gaps) > 0 {
-				t.Errorf("%s: got %d leases, the gaps %v and the error %v, want %d leases and neither",
-					name, len(h.Entries), h.Gaps, err, leases)
-			}
-		})
-	}
+		}
+		err := <-changed
+		h, _ := e.History(t.Context(), HistoryFilter{Semaphore: "db", Count: 2 * leases})
+		if err != nil || len(h.Entries) != leases || len(h.Gaps) > 0 {
+			t.Errorf("got %d leases, the gaps %v and the error %v, want %d leases and neither",
+				len(h.Entries), h.Gaps, err, leases)
+		}
+	})
 }

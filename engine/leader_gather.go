@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 )
 
@@ -19,7 +18,6 @@ import (
 // within peersConnectWithin, b goes on without it.
 
 // followersKey lists the servers that are connected to the leader, so that the next one knows whose waiters to expect.
-// It is stored from format 4 on.
 const followersKey = quorum.KeyFollowers
 
 // A new leader waits at least this long for the clients of the last one to reconnect.
@@ -41,9 +39,6 @@ type gathering struct {
 
 // beginGathering is called with the state of the last leader in l.values. self is the ID of this server.
 func (l *leader) beginGathering(self string) {
-	if l.reign.Format() < storage.FormatFollowers {
-		return
-	}
 	followers := strings.Fields(l.values[followersKey])
 	l.gathering = gathering{active: true, began: l.reign.Clock(), minDuration: reconnectElsewhere}
 	if len(followers) == 0 {
@@ -85,8 +80,6 @@ func (l *leader) markCaughtUp(p *peer, id string) {
 }
 
 func (l *leader) writeFollowers() {
-	if l.reign.Format() >= storage.FormatFollowers {
-		ids := append(slices.Collect(maps.Values(l.followers)), l.gathering.expected...)
-		l.entries = append(l.entries, Entry{Key: followersKey, Value: strings.Join(ids, " ")})
-	}
+	ids := append(slices.Collect(maps.Values(l.followers)), l.gathering.expected...)
+	l.entries = append(l.entries, Entry{Key: followersKey, Value: strings.Join(ids, " ")})
 }

@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -202,28 +201,6 @@ func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
 
 		if old, present := e.mayBeOutdated(before), e.mayBeOutdated(e.keyring()); !old || present {
 			t.Errorf("got %t for the old keyring and %t for the present one, want true and false", old, present)
-		}
-	})
-}
-
-// The reign ends while FinishUpgrade waits for the other servers. The operator must be sent to the next leader.
-func TestAnUpgradeFailsIfTheReignEndsFirst(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		// The first vote marks the node as being in storage format 3, so that there is an upgrade to finish.
-		node := quorum.NewMemory("memory")
-		conn, err := node.Connect(t.Context())
-		testenv.NoError(t, err)
-		_, err = conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"})
-		testenv.NoError(t, err)
-		e := open(t, Config{Nodes: []Node{node}})
-		finished := make(chan error, 1)
-		go func() { finished <- e.FinishUpgrade(t.Context()) }()
-		synctest.Wait()
-
-		e.Close()
-
-		if err := <-finished; !errors.Is(err, ErrNotLeader) {
-			t.Errorf("got %v, want ErrNotLeader", err)
 		}
 	})
 }

@@ -4,10 +4,9 @@ import "time"
 
 // peer is a server whose clients the leader serves. The leader is its own peer, too.
 type peer struct {
-	serverID     string         // serverID is the peer's name, or "" for the leader itself.
-	send         func([]answer) // send passes answers to the peer. It never blocks.
-	disconnect   func()         // disconnect ends the peer's connection.
-	newestFormat int            // newestFormat is the newest format that the peer's release knows. leader.mu guards it.
+	serverID   string         // serverID is the peer's name, or "" for the leader itself.
+	send       func([]answer) // send passes answers to the peer. It never blocks.
+	disconnect func()         // disconnect ends the peer's connection.
 }
 
 // addPeer begins to serve a peer. An earlier connection of the same server is cut, and commands that still arrive on

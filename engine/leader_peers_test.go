@@ -7,12 +7,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// connectPeer connects a follower that sends nothing. So it names no version, like an old release.
+// connectPeer connects a follower that sends nothing.
 func connectPeer(e *Engine, name string) {
 	_, far := newPipes()
 	go func() { _ = e.Serve(far, name) }() // It fails when the connection ends.
@@ -83,39 +82,6 @@ func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 
 		if err := e.ServeTerm(conn, "b", before.Term); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("got %v, want ErrNotLeader", err)
-		}
-	})
-}
-
-// A server of an old release still runs, and may lead next. It must find nothing that it cannot read.
-func TestNothingOfANewerFormatIsStoredWhileAnOldReplicaRuns(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
-		node := quorum.NewMemory("memory")
-		conn, err := node.Connect(t.Context())
-		testenv.NoError(t, err)
-		// This vote stores the cluster's name, which sets its format to 3. Each call below needs a newer format.
-		_, err = conn.Promise(t.Context(), quorum.Promise{Term: 1}, quorum.Cluster{Name: "a single node; format 3"})
-		testenv.NoError(t, err)
-		e := open(t, Config{Nodes: []Node{node}})
-		time.Sleep(peersConnectWithin)
-		connectPeer(e, "old")
-		observing := Definition{Limit: 1, ObserveOnly: true}
-
-		for name, err := range map[string]error{
-			"Put":           errorOfPair(e.Put(t.Context(), "db", observing, Condition{}, "")),
-			"RotateSecret":  e.RotateSecret(t.Context()),
-			"FinishUpgrade": e.FinishUpgrade(t.Context()),
-		} {
-			if !errors.Is(err, semaphore.ErrUpgradeRequired) {
-				t.Errorf("%s: got %v, want ErrUpgradeRequired", name, err)
-			}
-		}
-
-		// An old leader would take a consume for an acquire, and leak its lease. So the server refuses it by itself.
-		e.clients.connect(&countingLink{}, e.clients.term)
-		event := requestLease(e, consumeRequest("api", 1), notRenewed).lastEvent()
-		if !errors.Is(event.Failed, semaphore.ErrUpgradeRequired) {
-			t.Errorf("a consume got %+v, want ErrUpgradeRequired", event)
 		}
 	})
 }

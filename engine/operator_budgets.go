@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
@@ -60,21 +59,6 @@ func (e *Engine) CalendarAhead(ctx context.Context) (time.Duration, error) {
 	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, now time.Duration) (time.Duration, error) {
 		return l.state.CalendarAhead(now), nil
 	})
-}
-
-// canConsume returns an error while the leader may be of a release that knows no consume, which is an acquire that is
-// released as it is granted. Such a leader would take it for an ordinary acquire, and leak its lease.
-func (e *Engine) canConsume() error {
-	switch format := e.Format(); {
-	case format == 0:
-		return ErrNoLeader
-	case format < storage.FormatConsume:
-		return &Error{
-			Kind:   semaphore.ErrUpgradeRequired.Kind,
-			Detail: "consume needs storage format 4; upgrade all servers, then run `permitd upgrade finish`",
-		}
-	}
-	return nil
 }
 
 // CostMeter is a Meter that also records what budgets are charged.

@@ -138,15 +138,3 @@ func TestTheMetricsAndTheHistoryTellWhatBecameOfPollers(t *testing.T) {
 		}
 	})
 }
-
-// A leader of release 0.15 sends the weighed request back without its stay. The server must not resend it like that.
-func TestAReplicaRemembersTheStayThatAnOlderLeaderDrops(t *testing.T) {
-	a := pollRequest("job", time.Minute)
-	r := &Request{clients: &clients{}, acquire: &a}
-
-	r.rememberPlace(&answer{Waiting: &semaphore.Waiting{}, Weighed: &Acquire{Key: "job", Weighed: true}})
-
-	if r.acquire.Stay != time.Minute {
-		t.Errorf("the next leader would get the stay %v, want 1m", r.acquire.Stay)
-	}
-}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
@@ -88,16 +87,9 @@ func rotated(k keyring, state *semaphore.State, now time.Duration) string {
 }
 
 // RotateSecret replaces the secret behind Sign. The old one then verifies only the lease strings of earlier grants.
-// RotateSecret causes an election, and returns once a leader serves again. Errors are ErrNotLeader, and below format 4
-// one of the kind upgrade_required. After any other error the secret may have been replaced; calling it again does no
-// harm.
+// RotateSecret causes an election, and returns once a leader serves again. It fails with ErrNotLeader on other servers.
+// After any other error the secret may have been replaced; calling it again does no harm.
 func (e *Engine) RotateSecret(ctx context.Context) error {
-	if format := e.Format(); format > 0 && format < storage.FormatKeyring {
-		return &Error{
-			Kind:   semaphore.ErrUpgradeRequired.Kind,
-			Detail: "replacing the secret needs storage format 4: upgrade all servers, then run `permitd upgrade finish`",
-		}
-	}
 	l := leaderOf(e)
 	if l == nil {
 		return ErrNotLeader

@@ -136,68 +136,43 @@ func TestALeakedSignatureStaysInvalidWhenTheNodeRestartsFromAnOlderSnapshot(t *t
 
 // A leader whose reign has ended waits for its running policies, here for 3 s, before the next reign begins. If the
 // command returned in that time, the operator's next command would fail.
-func TestANewSecretAndAnUpgradeReturnOnlyWhenTheNextLeaderServes(t *testing.T) {
-	for name, change := range changesOfLeader {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			e, request := openWithSlowPolicy(t)
-			if err := change(e, t.Context()); err != nil {
-				t.Errorf("%s: %v", name, err)
-			}
-			if err := e.RotateSecret(t.Context()); err != nil {
-				t.Errorf("the command after %s: %v", name, err)
-			}
-			request.awaitGrant(t)
-		})
-	}
+func TestRotateSecretReturnsOnlyWhenTheNextLeaderServes(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e, request := openWithSlowPolicy(t)
+		testenv.NoError(t, e.RotateSecret(t.Context()))
+		if err := e.RotateSecret(t.Context()); err != nil {
+			t.Errorf("the next command: %v", err)
+		}
+		request.awaitGrant(t)
+	})
 }
 
-func TestANewSecretAndAnUpgradeStopWaitingWhenTheirContextEnds(t *testing.T) {
-	for name, change := range changesOfLeader {
-		testenv.VirtualTime(t, func(t *testing.T) {
-			e, request := openWithSlowPolicy(t)
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			began := time.Now()
-			if err := change(e, ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > time.Second {
-				t.Errorf("%s: got %v after %v, want DeadlineExceeded within 1s", name, err, time.Since(began))
-			}
-			request.awaitGrant(t)
-		})
-	}
+func TestRotateSecretStopsWaitingWhenItsContextEnds(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e, request := openWithSlowPolicy(t)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		if err := e.RotateSecret(ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > time.Second {
+			t.Errorf("got %v after %v, want DeadlineExceeded within 1s", err, time.Since(began))
+		}
+		request.awaitGrant(t)
+	})
 }
 
-// openWithSlowPolicy returns an engine in format 4, and a request whose policy has just begun a run of 3 s.
+// openWithSlowPolicy returns an engine, and a request whose policy has just begun a run of 3 s.
 func openWithSlowPolicy(t *testing.T) (*Engine, client) {
 	t.Helper()
 	slow := func(request Acquire, _ []Semaphore) (Acquire, error) {
 		time.Sleep(3 * time.Second)
 		return request, nil
 	}
-	nodes := newMemoryNodes(1)
-	useFormat4(t, nodes[0])
-	e := open(t, Config{Nodes: nodes, Weigh: slow})
+	e := open(t, Config{Weigh: slow})
 	db := Definition{Limit: 1, Policy: Binding{Name: "slow"}}
 	if _, _, err := e.Put(t.Context(), "db", db, Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(peersConnectWithin) // Otherwise FinishUpgrade would first wait for followers.
 	request := requestLease(e, Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}, Wait: time.Minute}, notRenewed)
 	time.Sleep(time.Millisecond)
 	return e, request
-}
-
-// changesOfLeader are the commands that end the leader's reign and begin the next.
-var changesOfLeader = map[string]func(*Engine, context.Context) error{
-	"rotate":  (*Engine).RotateSecret,
-	"upgrade": (*Engine).FinishUpgrade,
-}
-
-// useFormat4 leaves a single node as release 0.4 would, so that there is an upgrade to finish.
-func useFormat4(t *testing.T, node Node) {
-	t.Helper()
-	conn, _ := node.Connect(t.Context())
-	cluster := quorum.Cluster{Name: "a single node; format 4"} // A vote stores this name, which sets the format.
-	if _, err := conn.Promise(t.Context(), quorum.Promise{Term: 1}, cluster); err != nil {
-		t.Fatal(err)
-	}
 }

@@ -5,33 +5,25 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/permitd/permitd/engine/internal/storage"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// Servers of different releases share the stored state during an upgrade. This file checks that they know its format,
-// and switches to the newest format once all do.
-
-// These are the first storage formats with a feature that the engine's caller provides. Compare them with
-// [Engine.Format].
-const (
-	// FormatHistory is the first format that stores the lease history and the audit log.
-	FormatHistory = storage.FormatHistory
-	// FormatKeyring is the first format in which the signing secret can be replaced.
-	FormatKeyring = storage.FormatKeyring
-	// FormatRealms is the first format in which signed tokens have realms.
-	FormatRealms = storage.FormatRealms
-	// FormatLenientConfig is the first format in which the configuration of a built-in policy may use shorthands, such
-	// as names of days.
-	FormatLenientConfig = storage.FormatLenientConfig
-)
+// A leader writes only the newest storage format, so it must not serve while the nodes are labelled with an older one.
+// A server of that older format could become the next leader, and would misread the records.
+//
+// Say the nodes have format 4, and this server is elected. In that reign it loads no state and applies no command. It
+// gives the other servers peersConnectWithin to connect, and each names the newest format that it knows. If all know
+// format 6, this server relabels the nodes in a second election, and serves. The followers then resend their commands,
+// as after any failover. Otherwise this server fails, and leaves the nodes to the others.
+//
+// Safety does not depend on that wait, because the new label locks out an outdated server that has not connected.
 
 // peersConnectWithin is how long after an election every running server has connected to the new leader.
 const peersConnectWithin = 2 * time.Second
 
 // version opens every connection to a leader. Messages are versioned by the storage format. A server that sends no
-// version is taken to know format 2.
+// version knows only format 2.
 type version struct {
 	// Format is the format of the messages that follow: the cluster's, as the server sees it.
 	Format int `json:"format"`
@@ -39,78 +31,77 @@ type version struct {
 	Newest int `json:"newest"`
 }
 
-// Format returns the cluster's storage format, on any server; 0 until a node has shown it. A cluster stays below
-// quorum.NewestFormat until FinishUpgrade.
+// versionOf returns the version at the start of a message, or the zero version if it has none.
+func versionOf(commands []command) version {
+	if len(commands) == 0 || commands[0].Version == nil {
+		return version{}
+	}
+	return *commands[0].Version
+}
+
+// Format returns the cluster's storage format, on any server; 0 until a node has shown it. It is quorum.NewestFormat
+// once a server of this release has served as the leader.
 func (e *Engine) Format() int { return e.quorum.Format() }
 
 // Failed is closed when the engine has stopped for a reason that only an operator can remove, such as damaged data.
 // Ready returns that reason, and all requests end with ErrNoLeader.
 func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
-// FinishUpgrade switches the cluster to the newest storage format, after which older releases cannot use it. It returns
-// once a leader serves in that format. It fails with ErrNotLeader on other servers, and with an *Error of the kind
-// upgrade_required while a server of an older release is connected.
-func (e *Engine) FinishUpgrade(ctx context.Context) error {
-	l := leaderOf(e)
-	if l == nil {
-		return ErrNotLeader
-	}
-	if l.reign.Format() == quorum.NewestFormat() {
-		return nil
-	}
+// relabelling is a reign in an older storage format.
+type relabelling struct {
+	ctx           context.Context // ctx ends with the reign.
+	outdatedPeers chan string     // outdatedPeers gets the name of a server that cannot read the newest format.
+}
+
+// relabel ends a reign in an older storage format. It upgrades the format, unless an outdated server connects first.
+func (e *Engine) relabel(reign *quorum.Reign) {
+	ctx, end := context.WithCancel(context.Background())
+	defer end()
+	r := &relabelling{ctx: ctx, outdatedPeers: make(chan string, 1)}
+	e.relabelling.Store(r)
+	defer e.relabelling.Store(nil)
 	select {
-	case <-time.After(peersConnectWithin - time.Since(l.began)):
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if n := l.outdatedPeers(); n > 0 {
-		return &Error{
-			Kind:   semaphore.ErrUpgradeRequired.Kind,
-			Detail: fmt.Sprintf("an older release still runs on %d of the servers: upgrade or stop them first", n),
-		}
-	}
-	l.windDown()
-	l.reign.Upgrade()
-	if e.Format() != quorum.NewestFormat() {
-		return ErrNotLeader
-	}
-	select {
-	case <-l.retired:
-		return e.Ready(ctx)
-	case <-ctx.Done():
-		return ctx.Err()
+	case <-reign.Done():
+	case name := <-r.outdatedPeers:
+		reign.Fail(fmt.Errorf("the nodes keep storage format %d, because the server %s cannot read format %d: "+
+			"upgrade or stop all servers that are so old, and start this one again",
+			reign.Format(), name, quorum.NewestFormat()))
+	case <-time.After(peersConnectWithin):
+		e.cfg.Log.Info("upgrading the storage format", "from", reign.Format(), "to", quorum.NewestFormat())
+		reign.Upgrade()
 	}
 }
 
-// outdatedPeers counts the connected followers whose release does not know the newest format.
-func (l *leader) outdatedPeers() (n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for p := range l.peers {
-		if p.serverID != "" && p.newestFormat < quorum.NewestFormat() {
-			n++
+// checkPeer reports a follower to outdatedPeers if its first message shows that it is outdated. It drops the
+// follower's commands, and returns when the connection or the reign ends.
+func (r *relabelling) checkPeer(conn Conn, follower *sender, serverID string) error {
+	stopWatching := context.AfterFunc(r.ctx, func() { _ = conn.Close() }) // Closing conn ends Receive.
+	defer stopWatching()
+	for first := true; ; first = false {
+		var commands []command
+		if err := receive(conn, &commands); err != nil {
+			return err
 		}
+		if first && versionOf(commands).Newest < quorum.NewestFormat() {
+			select {
+			case r.outdatedPeers <- serverID:
+			default: // One outdated server is reason enough.
+			}
+		}
+		follower.answer([]answer{{}}) // An empty answer shows that this server lives.
 	}
-	return n
 }
 
-// checkVersion notes the version at the start of a peer's message, and refuses a format that this release does not
-// know.
-func (l *leader) checkVersion(p *peer, commands []command) error {
-	if len(commands) == 0 || commands[0].Version == nil {
+// checkVersion refuses a message in a format that this release does not know.
+func (l *leader) checkVersion(commands []command) error {
+	format := versionOf(commands).Format
+	if format <= quorum.NewestFormat() {
 		return nil
 	}
-	v := commands[0].Version
-	if v.Format > quorum.NewestFormat() {
-		err := fmt.Errorf("another server uses format %d, this release knows up to %d: upgrade this server",
-			v.Format, quorum.NewestFormat())
-		l.cfg.Log.Error("connection refused", "error", err)
-		return err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p.newestFormat = v.Newest
-	return nil
+	err := fmt.Errorf("another server uses format %d, this release knows up to %d: upgrade this server",
+		format, quorum.NewestFormat())
+	l.cfg.Log.Error("connection refused", "error", err)
+	return err
 }
 
 var errUnknownCommand = &semaphore.Error{

@@ -3,11 +3,16 @@ package engine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/localnode"
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
@@ -149,6 +154,172 @@ func TestALeaderLogsTheZonesThatItLacks(t *testing.T) {
 			if got := strings.Count(log.String(), text); got != want {
 				t.Errorf("got %q %d times, want %d, in the log:\n%s", text, got, want, &log)
 			}
+		}
+	})
+}
+
+// labelOf returns the label of a single node with this storage format.
+func labelOf(format int) string { return fmt.Sprint("a single node; format ", format) }
+
+func recordOf(t *testing.T, node Node) quorum.Record {
+	t.Helper()
+	conn, err := node.Connect(t.Context())
+	testenv.NoError(t, err)
+	record, err := conn.Record(t.Context())
+	testenv.NoError(t, errors.Join(err, conn.Close()))
+	return record
+}
+
+// storeInFormat leaves a single node with this storage format, and with a lease of the only permit of db.
+func storeInFormat(t *testing.T, node Node, format int) Lease {
+	t.Helper()
+	e := open(t, Config{Nodes: []Node{node}})
+	lease := requestLease(e, mutexRequest("db", time.Minute), notRenewed).awaitGrant(t)
+	e.Close()
+	record := recordOf(t, node)
+	conn, err := node.Connect(t.Context())
+	testenv.NoError(t, err)
+	vote := quorum.Promise{Term: record.Promised.Term + 1}
+	_, err = conn.Promise(t.Context(), vote, quorum.Cluster{Name: labelOf(format), Formerly: record.Cluster})
+	testenv.NoError(t, errors.Join(err, conn.Close()))
+	return lease
+}
+
+// startUnready opens a server, and does not wait until it is ready.
+func (n *network) startUnready(t *testing.T, name string, node Node) *Engine {
+	t.Helper()
+	e, err := Open(Config{Nodes: []Node{node}, Now: newTestClock(), Announce: name, Dial: n.dial(name)})
+	testenv.NoError(t, err)
+	t.Cleanup(e.Close)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.replicas[name] = e
+	return e
+}
+
+// awaitRelabelling returns once e is the leader in an older storage format.
+func awaitRelabelling(t *testing.T, e *Engine) {
+	t.Helper()
+	for began := time.Now(); e.relabelling.Load() == nil; time.Sleep(time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Fatal("the server has not led in the older format")
+		}
+	}
+}
+
+// A follower's client asks for the held permit while the leader waits to relabel the node. The request must outlast the
+// second election, and must get the permit only when the stored lease is released.
+func TestTheFirstLeaderRelabelsAnOlderFormatAndLosesNothing(t *testing.T) {
+	for format := 3; format < quorum.NewestFormat(); format++ {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			n, node := newNetwork(), quorum.NewMemory("memory")
+			held := storeInFormat(t, node, format)
+			leader := n.startUnready(t, "leader", node)
+			awaitRelabelling(t, leader)
+			follower := n.startUnready(t, "follower", node)
+			waiter := requestLease(follower, mutexRequest("db", time.Minute), notRenewed)
+
+			time.Sleep(peersConnectWithin - 10*time.Millisecond)
+			if got := recordOf(t, node).Cluster; got != labelOf(format) || len(waiter.events) > 0 {
+				t.Errorf("got the label %q and %d answers, want format %d and none", got, len(waiter.events), format)
+			}
+			time.Sleep(time.Second)
+
+			if got := recordOf(t, node).Cluster; got != labelOf(quorum.NewestFormat()) {
+				t.Errorf("format %d became the label %q, want the newest format", format, got)
+			}
+			if event := waiter.lastEvent(); event.Waiting == nil || leader.Resting() > 0 {
+				t.Fatalf("got %+v and a pause of %v, want a waiter and no pause", event, leader.Resting())
+			}
+			testenv.NoError(t, errorOf(follower.Release(t.Context(), "db", held.Secret, 0)))
+			if next := waiter.awaitGrant(t); next.Fence <= held.Fence {
+				t.Errorf("got the fence %d, want more than %d", next.Fence, held.Fence)
+			}
+		})
+	}
+}
+
+func TestALeaderFailsAndChangesNothingWhileAnOutdatedServerIsConnected(t *testing.T) {
+	for _, greeting := range []string{
+		`[{"n":1,"ping":true}]`, // A server of format 2 names no version.
+		`[{"ping":true,"version":{"format":4,"newest":5}}]`,
+	} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			n, node := newNetwork(), quorum.NewMemory("memory")
+			storeInFormat(t, node, 4)
+			before := node.State()
+			leader := n.startUnready(t, "leader", node)
+			awaitRelabelling(t, leader)
+			conn, err := n.dial("outdated")(t.Context(), "leader")
+			testenv.NoError(t, err)
+			testenv.NoError(t, conn.Send([]byte(greeting)))
+
+			err = leader.Ready(t.Context())
+
+			<-leader.Failed()
+			if err == nil || !strings.Contains(err.Error(), "the server outdated cannot read format 6") {
+				t.Errorf("got %v, want an error that names the outdated server", err)
+			}
+			time.Sleep(time.Minute)
+			after := node.State()
+			for _, key := range []string{quorum.KeyLeader, "checksum"} { // Every election writes these.
+				delete(before, key)
+				delete(after, key)
+			}
+			if got := recordOf(t, node).Cluster; got != labelOf(4) || !maps.Equal(after, before) {
+				t.Errorf("got the label %q and the state %q, want format 4 and %q", got, after, before)
+			}
+		})
+	}
+}
+
+// The reign that finds the loss serves nobody, so the one after the relabelling must make up for it.
+func TestALossOfDataIsNotForgottenInARelabelling(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node := quorum.NewMemory("memory")
+		storeInFormat(t, node, 4)
+		node.Restart(node.Snapshot())
+		emptied := 0
+
+		e := open(t, Config{Nodes: []Node{node}, Emptied: func() { emptied++ }})
+
+		reign := leaderOf(e).reign
+		if reign.RestsUntil() == 0 || emptied != 1 {
+			t.Errorf("got a pause until %v and %d emptyings, want a pause and 1", reign.RestsUntil(), emptied)
+		}
+		if reign.Why() != "cold_start" || !reign.SecretMayBeOld() {
+			t.Errorf("got the reason %q and SecretMayBeOld %t, want cold_start and true",
+				reign.Why(), reign.SecretMayBeOld())
+		}
+	})
+}
+
+func TestAnEmbeddedStoreServesOnlyOnceItHasSavedACopyAndIsUpgraded(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		node, err := localnode.Open(localnode.Config{Dir: t.TempDir()})
+		testenv.NoError(t, err)
+		t.Cleanup(func() { _ = node.Close() })
+		held := storeInFormat(t, node, 5)
+		copyPath := node.Name() + ".format5"
+		testenv.NoError(t, os.MkdirAll(filepath.Join(copyPath, "in the way"), 0o700))
+
+		e := newNetwork().startUnready(t, "refusing", node)
+
+		if err := e.Ready(t.Context()); err == nil || !strings.Contains(err.Error(), "without first saving a copy") {
+			t.Fatalf("got %v, want an error about the copy", err)
+		}
+		<-e.Failed()
+		e.Close()
+		if got := recordOf(t, node).Cluster; got != labelOf(5) {
+			t.Errorf("got the label %q, want format 5", got)
+		}
+
+		testenv.NoError(t, os.RemoveAll(copyPath))
+		e = open(t, Config{Nodes: []Node{node}})
+
+		testenv.NoError(t, errorOf(e.Renew(t.Context(), "db", held.Secret, 0)))
+		if _, err := os.Stat(copyPath); err != nil || e.Format() != quorum.NewestFormat() {
+			t.Errorf("got format %d and the error %v, want the newest format and a copy", e.Format(), err)
 		}
 	})
 }

@@ -51,16 +51,16 @@ func (reign *Reign) Upgrade() {
 	defer reign.r.mu.Unlock()
 	if !reign.ended && reign.format < newestFormat {
 		reign.r.format = newestFormat
+		reign.r.history.loss = reign.loss // The next reign is the first that serves, so it must learn of a loss.
 		reign.end("the storage format is being upgraded")
 		signal(reign.r.wake)
 	}
 }
 
-// upgradeEmbedded upgrades the format if the only node is a local file, which no older server can share. It saves a
-// copy of the file first.
+// upgradeEmbedded upgrades the format if the only node is a local file, which no other server can share. It saves a
+// copy of the file first, and stops the replica if that fails.
 func (reign *Reign) upgradeEmbedded() {
 	nodes := reign.r.cfg.Nodes
-	log := reign.r.cfg.Log
 	file, ok := nodes[0].(interface {
 		Backup(suffix string) (string, error)
 	})
@@ -69,10 +69,11 @@ func (reign *Reign) upgradeEmbedded() {
 	}
 	path, err := file.Backup(fmt.Sprint(".format", reign.format))
 	if err != nil {
-		log.Warn("the store keeps its format until a copy can be saved", "format", reign.format, "error", err)
+		reign.Fail(fmt.Errorf("cannot upgrade the store from storage format %d without first saving a copy beside it: "+
+			"%w; make room for the copy, and start the server again", reign.format, err))
 		return
 	}
-	log.Info("upgrading the store", "format", newestFormat, "copy", path)
+	reign.r.cfg.Log.Info("upgrading the store", "format", newestFormat, "copy", path)
 	reign.Upgrade()
 }
 
@@ -98,7 +99,8 @@ func (l *link) cluster() Cluster {
 }
 
 // Failed is closed when the replica has stopped for a reason that only an operator can remove. Ready then returns that
-// reason: ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, or that given to Reign.Fail.
+// reason: ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, that given to Reign.Fail, or that an
+// embedded store could not be upgraded.
 func (r *Replica) Failed() <-chan struct{} { return r.failed }
 
 // Fail ends the reign and stops the replica for good; see Replica.Failed.

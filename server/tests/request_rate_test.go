@@ -364,14 +364,15 @@ func TestAlternatingRatesAddNoLogLineAndNoEvent(t *testing.T) {
 	var log testio.Buffer
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		s.consume(200, "rate=1000/s")
-		time.Sleep(time.Second)
-		logBefore, eventsBefore := log.String(), s.operate(200, "GET", "/v1/events", "")
+		events := func() string { return s.operate(200, "GET", "/v1/events", "") }
+		eventsBefore := testenv.AwaitText(t, "leader_elected", events)
+		logBefore := log.String()
 		for i := range 100 {
 			s.consume(200, fmt.Sprintf("rate=%d/s", 1000+i%2))
 			s.operate(409, "POST", db+"/consume", "rate=1/s")
 			time.Sleep(100 * time.Millisecond)
 		}
 		assert.Equal(t, "log", log.String(), logBefore)
-		assert.Equal(t, "events", s.operate(200, "GET", "/v1/events", ""), eventsBefore)
+		assert.Equal(t, "events", events(), eventsBefore)
 	}, func(c *server.Config) { c.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 }

@@ -135,9 +135,8 @@ func (a *Authority) Issue(
 		subject.Issuer = issuer.Name
 	}
 	// If an issuer that is limited to some semaphores chooses another name, the token gets a realm, which keeps its
-	// idempotency keys apart. That needs FormatRealms, because a server of release 0.3 ignores realms, and would give a
-	// repeated key a second lease.
-	if issuer.Semaphores != nil && subject.Name != issuer.Name && a.Engine.Format() >= engine.FormatRealms {
+	// idempotency keys apart.
+	if issuer.Semaphores != nil && subject.Name != issuer.Name {
 		subject.Realm = cmp.Or(issuer.Realm, issuer.Name)
 	}
 	if err := a.mayIssue(issuer, &subject); err != nil {

@@ -63,9 +63,9 @@ func (l *Log) Load() error {
 }
 
 // save writes the unsaved audit events to the nodes, and waits for that. They stay unsaved for a later call if
-// the write fails, the storage format is too old for an audit log, or the nodes are out of memory.
+// the write fails or the nodes are out of memory.
 func (l *Log) save() {
-	if l.engine.Format() < engine.FormatHistory || l.engine.Full() {
+	if l.engine.Full() {
 		return
 	}
 	l.audit.lock <- struct{}{}

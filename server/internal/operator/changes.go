@@ -3,13 +3,11 @@ package operator
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"slices"
 	"sync"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/params"
@@ -118,17 +116,7 @@ func (op *Handlers) storeDefinition(
 	if added == nil {
 		return api.InvalidDefinition(store(want))
 	}
-	return api.InvalidDefinition(op.policies.Bind(op.ctx, added, func() error {
-		for _, b := range added {
-			steps, _ := policies.Steps(b) // Bind has refused a list that cannot be read.
-			for _, step := range steps {
-				if err := op.checkReadable(step); err != nil {
-					return err
-				}
-			}
-		}
-		return store(want)
-	}))
+	return api.InvalidDefinition(op.policies.Bind(op.ctx, added, func() error { return store(want) }))
 }
 
 // hasOnlyStepsOf reports whether next merely removes or moves steps of the list old.
@@ -137,18 +125,6 @@ func hasOnlyStepsOf(next, old engine.Binding) bool {
 	is, _ := policies.Steps(next)
 	isNew := func(step engine.Binding) bool { return !slices.Contains(was, step) }
 	return len(is) > 0 && !slices.ContainsFunc(is, isNew)
-}
-
-// checkReadable refuses a shorthand in the configuration of a built-in policy while older servers may run, which read
-// only its plain form.
-func (op *Handlers) checkReadable(b engine.Binding) error {
-	plain := policies.ReadBuiltinConfig(b.Name, b.Config, nil).Plain
-	if plain == b.Config || op.engine.Format() >= engine.FormatLenientConfig {
-		return nil
-	}
-	return &engine.Error{Kind: semaphore.ErrUpgradeRequired.Kind, Detail: fmt.Sprintf(
-		"an older server could not read this configuration of %s; write it as %.300q, or upgrade all servers and run `permitd upgrade finish`",
-		b.Name, plain)}
 }
 
 // pausePatch is a PATCH that only pauses or resumes.

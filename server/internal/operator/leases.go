@@ -174,7 +174,6 @@ func (op *Handlers) ListWaiters(w http.ResponseWriter, r *http.Request, who *aut
 //	@Produce		json
 //	@Success		200	{object}	api.LeaseInfo	"The lease was revoked, now or earlier, or the request was removed."
 //	@Failure		404	{object}	api.Problem		"unknown_lease"
-//	@Failure		409	{object}	api.Problem		"upgrade_required"
 //	@Failure		410	{object}	api.Problem		"lease_released, lease_expired, lease_broken; lease_revoked if the waiter was removed before"
 //	@Security		Bearer
 //	@Router			/v1/semaphores/{name}/leases/{id}/revoke [post]

@@ -2,8 +2,6 @@ package operator
 
 import (
 	"bytes"
-	"context"
-	"fmt"
 	"net/http"
 	"strconv"
 
@@ -11,7 +9,6 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
-	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 )
@@ -27,7 +24,7 @@ type UpgradeStatus struct {
 // ShowUpgrade answers on every server, since the leader may run an older release.
 //
 //	@Summary		Show the storage format
-//	@Description	If `format` is lower than `newest`, an upgrade has not been finished yet.
+//	@Description	If `format` is lower than `newest`, no server of this release has been the leader yet.
 //	@ID				upgrade-status
 //	@Tags			cluster
 //	@Produce		json
@@ -41,30 +38,22 @@ func (op *Handlers) ShowUpgrade(w http.ResponseWriter, _ *http.Request, _ *auth.
 	return httpio.SendJSON(w, http.StatusOK, UpgradeStatus{op.engine.Format(), quorum.NewestFormat()})
 }
 
-// FinishUpgrade switches to the newest storage format. It can be repeated.
+// FinishUpgrade runs on the leader, which has already switched to the newest storage format if it serves. Only a leader
+// of the last release still has work to do for this request.
 //
 //	@Summary		Finish an upgrade
-//	@Description	Switches to the newest storage format. Servers of older releases cannot use the cluster afterwards.
+//	@Description	Makes sure that the cluster has the newest storage format. A leader of this release \
+//	@Description	switches to that format by itself.
 //	@ID				finish-upgrade
 //	@Tags			cluster
 //	@Produce		json
 //	@Success		200	{object}	UpgradeStatus
-//	@Failure		409	{object}	api.Problem	"upgrade_required: a server still runs an older release"
+//	@Failure		409	{object}	api.Problem	"upgrade_required: a server cannot read the newest format"
 //	@Security		Bearer
 //	@Router			/v1/upgrade/finish [post]
 func (op *Handlers) FinishUpgrade(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	ctx, cancel := context.WithTimeout(r.Context(), cluster.LeaderWaitTimeout)
-	defer cancel()
-	before := op.engine.Format()
-	if err := op.engine.FinishUpgrade(ctx); err != nil {
-		if ctx.Err() != nil {
-			return engine.ErrNoLeader
-		}
-		return err
-	}
-	if op.engine.Format() != before {
-		reason := fmt.Sprintf("storage format %d → %d", before, op.engine.Format())
-		op.events.Record(r, who, api.Event{Type: "upgrade_finished", Reason: reason})
+	if op.engine.Format() != quorum.NewestFormat() {
+		return engine.ErrNoLeader
 	}
 	return op.ShowUpgrade(w, r, who)
 }

@@ -159,7 +159,6 @@ func (op *Handlers) GetTemplate(w http.ResponseWriter, r *http.Request, who *aut
 //	@Success		200	{object}	Template
 //	@Success		201	{object}	Template
 //	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
-//	@Failure		409	{object}	api.Problem	"upgrade_required"
 //	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Failure		422	{object}	api.Problem	"invalid_definition"
 //	@Security		Bearer

@@ -91,18 +91,9 @@ func (op *Handlers) MakeToken(w http.ResponseWriter, r *http.Request, who *auth.
 //	@ID				rotate-secret
 //	@Tags			tokens
 //	@Success		204
-//	@Failure		409	{object}	api.Problem	"upgrade_required"
 //	@Security		Bearer
 //	@Router			/v1/secret/rotate [post]
 func (op *Handlers) RotateSecret(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
-	// An older storage format allows no rotation. This server says so itself, since the leader may lack the route.
-	if format := op.engine.Format(); format > 0 && format < engine.FormatKeyring {
-		return op.rotateSecretHere(w, r, who)
-	}
-	return op.cluster.OnLeaderWithElection(op.rotateSecretHere)(w, r, who)
-}
-
-func (op *Handlers) rotateSecretHere(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	ctx, cancel := context.WithTimeout(op.ctx, cluster.LeaderWaitTimeout)
 	defer cancel()
 	if err := httpio.Decode(w, r, &struct{}{}); err != nil {

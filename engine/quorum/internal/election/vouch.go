@@ -49,7 +49,7 @@ func (s Snapshot) firmReasonToPause(voters []Node) string {
 	case !s.HoldsNewest(): // rule: only the replica that led last skips the pause
 		return "this server did not lead last"
 	case !s.Tenure.ListsFollowers: // rule: a leader that lists no followers pauses
-		return "this server has not listed its followers, as below storage format 4"
+		return "this server has not listed its followers"
 	case s.Tenure.SinceCommit > outageMax: // rule: a long outage ends with a pause
 		return "this server has not written to the nodes for over two minutes"
 	case len(voters) < len(s.Nodes): // rule: a recovery without some nodes pauses

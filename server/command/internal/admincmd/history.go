@@ -167,6 +167,6 @@ func printCompleteness(w io.Writer, h *client.History) {
 			g.From.Local().Format(time.DateTime), g.To.Local().Format(layout))
 	}
 	if !h.Stored {
-		fmt.Fprintln(w, "New entries will not survive a restart: a node is low on memory, or `permitd upgrade finish` has not been run.")
+		fmt.Fprintln(w, "New entries will not survive a restart: a node is low on memory.")
 	}
 }
