@@ -1,8 +1,9 @@
 #!/bin/sh
-# Fails if the Go API or the OpenAPI document has changed in a way that breaks a program written for the last release. That
-# release has passed the same check, so the earlier ones need none.
+# Fails if the Go API or the OpenAPI document has changed in a way that breaks a program written for the last release.
+# The two files *-accepted.txt beside this script list the changes that are intended.
 set -eu
-accepted=deploy/tests/compat/oasdiff-accepted.txt
+go_accepted=deploy/tests/compat/apidiff-accepted.txt
+openapi_accepted=deploy/tests/compat/oasdiff-accepted.txt
 module=github.com/permitd/permitd
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -45,11 +46,11 @@ done
 go list -C "$release" -f '{{if not .GoFiles}}- package {{.ImportPath}}: removed{{end}}' ./... >"$work/suites"
 
 status=0
-if grep -vxFf "$work/suites" "$work/reported" >"$work/changes"; then
-	echo "incompatible changes of the Go API since the last release:"
+if grep -vxF -f "$work/suites" -f "$go_accepted" "$work/reported" >"$work/changes"; then
+	echo "incompatible changes of the Go API since the last release, which $go_accepted does not list:"
 	cat "$work/changes"
 	status=1
 fi
-"$work/oasdiff" breaking --fail-on WARN --format singleline --err-ignore "$accepted" --warn-ignore "$accepted" \
+"$work/oasdiff" breaking --fail-on WARN --format singleline --err-ignore "$openapi_accepted" --warn-ignore "$openapi_accepted" \
 	"$release/openapi/openapi.json" openapi/openapi.json || status=1
 exit $status

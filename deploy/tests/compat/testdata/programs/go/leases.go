@@ -48,7 +48,10 @@ func renewAndReleaseInParts(ctx context.Context, c *client.Client) {
 	held := must(c.Grant(ctx, "parts", request))
 	expect(must(c.Grant(ctx, "parts", request)).ID == held.ID, "the key got a second lease")
 	expect(must(c.Renew(ctx, held.Secret, 0)).ID == held.ID, held)
-	leases := must(c.Leases(ctx, "parts"))
+	var leases []client.LeaseInfo
+	for lease, err := range c.Leases(ctx, client.LeaseFilter{Semaphore: "parts"}) {
+		leases = append(leases, must(lease, err))
+	}
 	expect(len(leases) == 1 && leases[0].ID == held.ID && leases[0].Permits[0].Weight == 3, leases)
 
 	var logged strings.Builder
