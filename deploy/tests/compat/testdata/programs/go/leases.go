@@ -44,7 +44,7 @@ func waitAndLose(ctx context.Context, c *client.Client) {
 
 func renewAndReleaseInParts(ctx context.Context, c *client.Client) {
 	must(c.Put(ctx, "parts", client.Definition{Limit: 3, TTL: "20m", MinHold: "1h", PriorityStep: "1m"}, 0))
-	request := client.Request{Permits: 3, Key: "nightly"}
+	request := client.Request{Permits: 3, Key: "parts"}
 	held := must(c.Grant(ctx, "parts", request))
 	expect(must(c.Grant(ctx, "parts", request)).ID == held.ID, "the key got a second lease")
 	expect(must(c.Renew(ctx, held.Secret, 0)).ID == held.ID, held)
@@ -90,7 +90,7 @@ func releaseWhileWaiting(ctx context.Context, c *client.Client) {
 }
 
 func useExclusiveKey(ctx context.Context, c *client.Client) {
-	request := client.Request{Limit: 2, Key: "nightly", ExclusiveKey: true, Wait: client.NoWait}
+	request := client.Request{Limit: 2, Key: "exclusive", ExclusiveKey: true, Wait: client.NoWait}
 	held := must(c.Acquire(ctx, "exclusive", request))
 	other := must(client.New(client.Config{URL: serverURL}))
 	defer other.Close()
@@ -101,7 +101,7 @@ func useExclusiveKey(ctx context.Context, c *client.Client) {
 
 func poll(ctx context.Context, c *client.Client) {
 	held := must(c.Grant(ctx, "polled", client.Request{Limit: 1, TTL: time.Hour}))
-	poller := client.Request{Key: "nightly", Wait: client.NoWait, Stay: time.Minute, TTL: time.Hour}
+	poller := client.Request{Key: "poller", Wait: client.NoWait, Stay: time.Minute, TTL: time.Hour}
 	p := problem(c.Grant(ctx, "polled", poller))
 	expect(errors.Is(p, client.ErrNoPermit) && p.StayMS > 0 && !errors.Is(p, client.ErrMayBeApplied), p)
 	p = problem(c.Grant(ctx, "polled", client.Request{Wait: client.NoWait}))
