@@ -121,3 +121,27 @@ func TestTheDefaultHolderFitsWhateverTheUserIsCalled(t *testing.T) {
 		assert.Contains(t, granted, `"holder":"`+want+`@127.0.0.1"`)
 	}
 }
+
+func TestARefusalHasTheFieldsOfItsKind(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	s.MustAcquire("db", "limit=2&permits=2&ttl=1h")
+
+	tooHeavy := s.ExpectStatus(422, "POST", db+"/acquire", "permits=3")
+	timedOut := s.ExpectStatus(423, "POST", db+"/acquire", "wait=10ms")
+
+	assert.Contains(t, tooHeavy, `"requested":3,"weight":3`, `"type":"/problems#weight_exceeds_limit"`)
+	assert.Contains(t, timedOut, `"place":"`, `"place_kept_ms":`, `"type":"/problems#no_permit"`)
+}
+
+func TestAGrantOfOneSemaphoreRepeatsItsPermitsAndSaysIfItIsReplayed(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	const request = "limit=5&permits=2&ttl=1h&key=k"
+
+	first := s.ExpectStatus(200, "POST", db+"/acquire", request)
+	second := s.ExpectStatus(200, "POST", db+"/acquire", request)
+
+	assert.Contains(t, first, `"semaphore":"db","requested":2,"weight":2,"slots":"0-1","replayed":false`)
+	assert.Contains(t, second, `"slots":"0-1","replayed":true`)
+}

@@ -95,7 +95,7 @@ func TestListsComeInPages(t *testing.T) {
 		s.MustAcquire("job0", "holder=h"+fmt.Sprint(i%2))
 	}
 	for _, path := range []string{
-		"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?x=y",
+		"/v1/semaphores?prefix=job", "/v1/leases?semaphore=job0", "/v1/semaphores/job0/leases?older_than=0s",
 	} {
 		seen, after := 0, ""
 		for {

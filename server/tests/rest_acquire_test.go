@@ -61,9 +61,9 @@ func TestAPermitIsTakenRenewedAndGivenBack(t *testing.T) {
 	}
 
 	for _, step := range []struct{ name, body, want string }{
-		{"partial release", "keep=1&lease=", `"state":"held","weight":1,"cooling_ms":0}`},
-		{"release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
-		{"repeated release", "lease=", `"state":"released","weight":0,"cooling_ms":0}`},
+		{"partial release", "keep=1&lease=", `"state":"held","weight":1}`},
+		{"release", "lease=", `"state":"released","weight":0}`},
+		{"repeated release", "lease=", `"state":"released","weight":0}`},
 	} {
 		text := s.ExpectStatus(200, "POST", "/v1/release", step.body+got.Lease)
 		if !strings.HasSuffix(text, step.want) {

@@ -188,9 +188,8 @@ func (c randomCaller) call() {
 	synctest.Wait()
 }
 
-// An operator and a page with a narrow token watch through a follower, while semaphores change at random. The locks
-// are first so large that they are read through REST. Then they shrink. At last the leader stops, so that the follower
-// leads.
+// An operator and a page with a narrow token watch through a follower, while semaphores change at random. At first, llm
+// is so large that it is read through REST. Then it shrinks. At last the leader stops, so that the follower leads.
 func TestSimulationOfWatchesAgreesWithREST(t *testing.T) {
 	simSeeds.Run(t, func(t *testing.T, seed uint64) {
 		testenv.VirtualTime(t, func(t *testing.T) { simulateWatches(t, seed) })
@@ -201,10 +200,11 @@ func simulateWatches(t *testing.T, seed uint64) {
 	const steps, callsPerStep = 45, 3
 	c := newWatchCluster(t, func(c *server.Config) { c.Tokens, _ = server.ReadTokens([]byte(apitest.OpsEntry)) })
 	leader := c.leader
-	leader.ExpectStatus(201, "PUT", "/v1/templates/lock-*", definitionOfSize(35), ops)
+	leader.ExpectStatus(201, "PUT", "/v1/templates/lock-*", "limit=1", ops)
 	leader.ExpectStatus(201, "PUT", "/v1/semaphores/llm", `{"limit":3,"share_by":"tenant",
 		"budgets":{"tokens":{"rate":"30/1m","burst":5}},
 		"share_budgets":{"acme":{"tokens":{"quota":100,"per":"month"}}}}`, ops)
+	leader.ExpectStatus(200, "PATCH", "/v1/semaphores/llm", definitionOfSize(35), ops)
 	mirrors := []*mirror{
 		newMirror(c.follower, ops, mirroredNames...),
 		newMirror(c.follower, leader.Signed(ops, "semaphores=lock-0&scopes=read&ttl=1h"), "lock-0"),
@@ -215,7 +215,7 @@ func simulateWatches(t *testing.T, seed uint64) {
 	for step := range steps {
 		switch step {
 		case 3:
-			leader.ExpectStatus(200, "PUT", "/v1/templates/lock-*", "limit=1", ops)
+			leader.ExpectStatus(200, "PATCH", "/v1/semaphores/llm", `{"limit":3,"share_overrides":null}`, ops)
 		case 2 * steps / 3:
 			testenv.NoError(t, leader.Shutdown(t.Context()))
 			leader, _ = servertest.AwaitLeader(t, []*servertest.Instance{c.follower})
