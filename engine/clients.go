@@ -314,7 +314,7 @@ func (c *clients) handleAnswers(term int64, answers []answer) {
 	now := c.now()
 	for i := range answers {
 		a := &answers[i]
-		c.settleReceipts(a.N) // Any answer counts, because a leader before release 0.20 sends no receipts.
+		c.settleReceipts(a.N) // Any answer shows that the leader's loop has reached the command.
 		if a.Receipt {
 			c.silentFor = 0
 			continue

@@ -42,7 +42,7 @@ func checkPaused(t *testing.T, who string, caughtUp <-chan struct{}, want bool) 
 	}
 }
 
-// A leader before release 0.20 sends no receipts, so the ordinary answer must do as well.
+// An ordinary answer shows as well as a receipt that the leader has reached a command.
 func TestCallersContinueInTheOrderInWhichTheyPaused(t *testing.T) {
 	for name, isReceipt := range map[string]bool{"a receipt": true, "an ordinary answer": false} {
 		t.Run(name, func(t *testing.T) {

@@ -26,7 +26,8 @@
 // # Files
 //
 // engine.go has Engine, and api.go the types of its calls. request.go follows one acquire, and lease.go renews and
-// releases. follow.go and wire.go connect a follower to the leader. The prefix of most other files is their topic:
+// releases. follow.go and wire.go connect a follower to the leader, and storage_format.go upgrades an older storage
+// format. The prefix of most other files is their topic:
 //
 //	leader     the leader's loop, and what it does at the start of a reign
 //	clients    a server's side of the exchange: resending, renewing, the leader's clock and overload

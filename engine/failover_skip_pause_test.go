@@ -235,8 +235,7 @@ func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T
 	}
 }
 
-// A follower vouches in a report that it writes to the node. Here its reports are dropped, which stands in for a
-// follower of release 0.9, whose reports do not vouch.
+// A follower vouches in a report that it writes to the node. Here its reports are dropped.
 func TestAFollowerThatDoesNotVouchCausesThePause(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, leader, follower, _ := newOneNodeWorld(t)

@@ -16,7 +16,7 @@ import (
 // This file records the lease history without slowing grants. Ended leases are queued, and stored together after
 // saveAfter. If the leader fails before that, the next one reports a gap in the history.
 
-// ActsPrefix begins the keys of the audit log, which records what operators did. Use them only from format 3 on.
+// ActsPrefix begins the keys of the audit log, which records what operators did.
 const ActsPrefix = "h/a/"
 
 const (

@@ -93,9 +93,9 @@ type record struct {
 	Parts int `json:"parts"`
 	// Journal is the ID of the journal that has later batches, or 0.
 	Journal uint64 `json:"journal,omitempty"`
-	// Linked says that the journal's file names this ID in its link frame (journal.go). Release 0.3 writes no link.
+	// Linked says that the journal's file names this ID in its link frame (journal.go). A store of format 3 has none.
 	Linked bool `json:"linked,omitempty"`
-	// CRC is the checksum of the JSON before this field. Release 0.2 drops it.
+	// CRC is the checksum of the JSON before this field. A store of format 2 has none.
 	CRC uint32 `json:"crc,omitempty"`
 }
 
@@ -203,7 +203,7 @@ func (n *Node) recoverJournal() error {
 // prepareNextJournal prepares the journal's file for the batches that will follow r, and returns the new journal's ID.
 // It returns 0 if the storage format allows no journal, or if the file cannot be written.
 func (n *Node) prepareNextJournal(r record) uint64 {
-	// Storage format 2 must stay readable for a release without journals. Only later formats are named in r.Cluster.
+	// Storage format 2 has no journal, and the store keeps it until it is upgraded. Only later formats are in r.Cluster.
 	if !strings.Contains(r.Cluster, "; format ") {
 		return 0
 	}

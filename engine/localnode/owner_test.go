@@ -42,7 +42,7 @@ func TestAReplacedStoreKeepsItsOwnerAndItsCopyIsNotGivenAway(t *testing.T) {
 	ofDirectory := give(dir, 1234)
 	replace(ofDirectory)
 	replace(give(path, 2345))
-	give(path, 0) // as after a restore by an earlier release
+	give(path, 0) // as after root has replaced the file
 	replace(ofDirectory)
 	give(path, 0)
 	if err := localnode.GiveToOwner(dir); err != nil {

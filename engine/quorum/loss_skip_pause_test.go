@@ -566,7 +566,7 @@ func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T)
 	}
 }
 
-// In storage format 3 no leader lists its followers, so nobody misses the successor's report.
+// A leader that has yet to upgrade storage format 3 has no list of followers, so nobody misses the successor's report.
 func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		conn, _ := s.nodes[a].Connect(s.Context())

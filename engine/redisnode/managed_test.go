@@ -97,7 +97,7 @@ func TestAServerWhoseInfoLacksAFieldIsToldWhich(t *testing.T) {
 			t.Errorf("got %v, want an ErrInvalidNode with %q", err, want)
 		}
 	}
-	// Release 0.10 accepts a Redis without these fields, so later releases must too.
+	// A managed Redis may leave these fields out.
 	terse := lacking("run_id", "master_replid", "redis_mode", "maxmemory_policy", "aof_enabled", "connected_slaves")
 	conn, _, _ := connectAndLoad(t, terse)
 	if mustRecord(t, conn).Left { // Left compares a stored run_id with Redis's, and both are empty here.

@@ -127,8 +127,8 @@ func TestANodeKeepsTheWitnessesOfTheNewestVote(t *testing.T) {
 }
 
 // GivenUp names the nodes that an operator has declared lost. The last report that has any names wins. The field
-// .report must keep just two numbers, the longest TTL and the term, or release 0.7 cannot read it.
-func TestANodeKeepsWhatWasGivenUpLastBesideAReportThatEarlierReleasesRead(t *testing.T) {
+// .report must keep just two numbers, the longest TTL and the term, because every release stores it so.
+func TestANodeKeepsWhatWasGivenUpLastBesideTheReport(t *testing.T) {
 	server := redistest.Start(t)
 	conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
 	client := adminClient(t, server)

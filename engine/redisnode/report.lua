@@ -20,7 +20,7 @@ end
 local its_longest, its_term = string.match(report or '', '^(%d+) (%d+)$')
 -- Without the 0 in .fields, the new field could make up for a deleted one, and the node would seem to remember.
 redis.call('HSET', state, '.report', larger(longest, its_longest) .. ' ' .. larger(term, its_term), '.fields', 0)
-if given_up ~= '' then -- It has a field of its own, because release 0.7 reads .report only if that has two numbers.
+if given_up ~= '' then -- It has a field of its own, because .report is stored as exactly two numbers.
   redis.call('HSET', state, '.given-up', given_up)
 end
 

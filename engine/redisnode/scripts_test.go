@@ -99,8 +99,8 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 	}
 }
 
-// Release 0.7 writes .report, here with a TTL of 0 and the term 7, but not the field .witnesses.
-func TestANodeKeepsWitnessesBesideAReportOfRelease07(t *testing.T) {
+// A node may have a stored .report, here with a TTL of 0 and the term 7, without the field .witnesses.
+func TestANodeKeepsWitnessesBesideAReportThatHadNone(t *testing.T) {
 	server := redistest.Start(t)
 	server.Do("HSET", "permitd:state", ".report", "0 7", ".fields", "0")
 	conn := connect(t, nodeAt(t, server.Addr))

@@ -15,8 +15,8 @@ import (
 // key leaves a record, in the same batch as the amount. The record outlives a deletion of the semaphore.
 //
 // After a loss of data, EmptyBudgets wipes out the amounts. It drops all keys too, so that the webhooks can be
-// replayed. A leader of release 0.11 knows no keys, and leaves their records behind when it empties the budgets. So
-// each key is stored with the time at which the budgets were last emptied, and Load drops the key if that time has
+// replayed. Stored data may still have keys from before such a loss, because release 0.11 left their records behind.
+// So each key is stored with the time at which the budgets were last emptied, and Load drops the key if that time has
 // changed since.
 
 const (
@@ -50,7 +50,7 @@ type topUpKey struct {
 // the tenant that t reaches, or of "" for the common budget. The hash is stored, so never change it.
 //
 // Unlike the key of an acquire, a key may come again with other parameters. One invoice often tops up a daily and a
-// monthly quota, and is refunded later, all under its one number. Release 0.11 accepted those calls, so refusing them
+// monthly quota, and is refunded later, all under its one number. Refusing those calls
 // would lose what a customer has paid for.
 func (t TopUp) keyHash(balance string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %d %x", balance, t.Budget, t.Amount, t.Key))

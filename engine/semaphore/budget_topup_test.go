@@ -47,7 +47,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 		applied := map[invoice]time.Duration{}
 		dbExists := true
 		for step := range 300 {
-			switch pick(random, "pass", "fail over", "delete or declare", "lose data", "lose data in 0.11") {
+			switch pick(random, "pass", "fail over", "delete or declare", "lose data", "lose data, keep keys") {
 			case "pass":
 				w.do(t, "after "+pick(random, "1s", "1h", "24h", "72h"))
 				maps.DeleteFunc(applied, func(_ invoice, at time.Duration) bool { return w.now >= at+week })
@@ -61,7 +61,7 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 					w.do(t, "data lost")
 					clear(applied)
 				}
-			case "lose data in 0.11": // A leader of release 0.11 leaves the records of keys as they were.
+			case "lose data, keep keys": // Stored data may have keys from before the loss (budget_topup_keys.go).
 				if random.oneIn(10) {
 					kept := w.keyRecords()
 					w.do(t, "after 1ns", "data lost")

@@ -16,9 +16,8 @@ import (
 // The last waiter has named 5/s, and adopts mail immediately. But if the operator has also set the limit 2, no request
 // with the limit 5 adopts mail while it is busy. Its holders rely on that 2, and only an operator may raise a limit.
 //
-// Invariant: an adoption raises no limit, removes no rate and adds no other setting of a busy semaphore. It hands out
-// no tokens of a rate that the semaphore had, and removes no setting but a description. RATIONALE.md lists the paths
-// that could break this.
+// Invariant: an adoption raises no limit and removes no rate of a busy semaphore. It hands out no tokens of a rate that
+// the semaphore had, and removes no setting but a description. RATIONALE.md lists the paths that could break this.
 
 // Undeclare leaves a semaphore to its callers, and refuses none of them. at and by are the wall time and the operator.
 // A semaphore that is undeclared already, or that its callers define, stays as it is. Errors are ErrUnknownSemaphore,
@@ -71,11 +70,11 @@ func (sem *semaphore) ownerless() bool { return sem.orphaned || sem.undeclared }
 
 // ownDefinition returns the definition with which a would create a semaphore.
 func (a *Acquire) ownDefinition() Definition {
-	return a.withRate(*cmp.Or(a.Create, &Definition{Limit: a.Limit}))
+	return a.withRate(Definition{Limit: a.Limit})
 }
 
 // mayAdopt reports whether a, which names a limit or a rate, may give sem its own definition. It may change the rate.
-// It may raise the limit, remove the rate or add another setting only if that affects no holder, waiter or balance.
+// It may raise the limit or remove the rate only if that affects no holder, waiter or balance.
 func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	if !sem.ownerless() || !CallersCanName(&sem.def) {
 		return false
@@ -83,12 +82,10 @@ func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	if sem.orphaned && a.Rate == nil {
 		return false // Callers with different limits rely on a deleted template to serve them until the name is idle.
 	}
-	d := a.ownDefinition()
 	busy := sem.busy() || s.waitersMayReturn(sem)
-	raisesLimit := d.Limit > sem.def.Limit
+	raisesLimit := a.ownDefinition().Limit > sem.def.Limit
 	removesRate := a.Rate == nil && sem.def.HasBudgets()
-	addsSetting := !CallersCanName(&d) // Acquire.Create can name HoldMax, for example, which would end leases.
-	if (busy && (raisesLimit || removesRate || addsSetting)) || (removesRate && sem.budgets.FullAt() > s.now) {
+	if (busy && (raisesLimit || removesRate)) || (removesRate && sem.budgets.FullAt() > s.now) {
 		return false
 	}
 	user := a.Holder.Principal
@@ -129,7 +126,7 @@ func (q *queue) lastWaiter(most int, matches func(*waiter) bool) (last *request)
 
 // naming returns a request that names the same definition as the waiter r, for the same user.
 func (r *request) naming() *Acquire {
-	return &Acquire{Limit: r.waiter.limit, Rate: r.waiter.rate, Create: r.waiter.create, Holder: r.lease.Holder}
+	return &Acquire{Limit: r.waiter.limit, Rate: r.waiter.rate, Holder: r.lease.Holder}
 }
 
 // namedByWaiters returns Status.NamedByWaiters.
@@ -152,24 +149,6 @@ func (s *State) adopt(sem *semaphore, d Definition, by *Holder) {
 	sem.memory = s.memory.Charge(sem.creator, 0) // redefine sets the amount.
 	s.disown(sem)
 	sem.changedAt, sem.changedBy = time.Time{}, ""
-	s.redefine(sem, d)
-}
-
-// previewEnforcedTrial returns what becomes of a busy semaphore whose trial is over, if a names more than a limit and a
-// rate. A setting such as HoldMax would end leases, so only the limit and the rate apply. The semaphore stays orphaned,
-// because one that callers define would refuse the other settings of a with ErrLimitMismatch.
-func (s *State) previewEnforcedTrial(trial *semaphore, a *Acquire) (*semaphore, *Error) {
-	// Callers that name no TTL rely on the one that they have had so far.
-	d := Definition{Limit: a.ownDefinition().Limit, TTL: trial.def.TTL, TTLMax: trial.def.TTLMax}
-	sem := s.newSemaphore(trial.name, a.withRate(d))
-	sem.orphaned = true
-	return sem, nil
-}
-
-// enforceTrial gives sem the definition d of previewEnforcedTrial.
-func (s *State) enforceTrial(sem *semaphore, d Definition) {
-	sem.rev++
-	s.setSharedDefinition(sem, nil)
 	s.redefine(sem, d)
 }
 

@@ -70,7 +70,7 @@ func TestSimulationOfAdoption(t *testing.T) {
 		}
 		// About one seed in 50 needs more than stepsMin steps to reach every outcome.
 		const stepsMin, stepsMax = 1500, 15_000
-		outcomes := []string{"adopted by a request", "adopted by a waiter", "kept", "refused", "rolled back"}
+		outcomes := []string{"adopted by a request", "adopted by a waiter", "kept", "refused"}
 		isUnseen := func(outcome string) bool { return m.seen[outcome] == 0 }
 		for step := 0; step < stepsMin || slices.ContainsFunc(outcomes, isUnseen); step++ {
 			if step == stepsMax {
@@ -300,9 +300,6 @@ func (m *adoptionModel) wait() {
 
 // changeLeader has a new leader take over. A newcomer may reach it before the waiters are back.
 func (m *adoptionModel) changeLeader() {
-	if m.definer == undeclared && m.random.oneIn(2) {
-		m.rollBack()
-	}
 	m.failover()
 	returning := m.waiters
 	m.waiters = nil
@@ -316,20 +313,6 @@ func (m *adoptionModel) changeLeader() {
 	slices.SortFunc(m.waiters, func(a, b Acquire) int { return cmp.Compare(a.Arrival, b.Arrival) })
 	m.waitersAreAway = false
 	m.run(ReturnMax)
-}
-
-// rollBack writes the record of db as a 0.20 leader would, which does not know that a name can be undeclared.
-func (m *adoptionModel) rollBack() {
-	record, err := decode[semaphoreRecord](m.records[semaphorePrefix+"db"])
-	if err != nil {
-		m.Fatal(err)
-	}
-	record.Undeclared = nil
-	m.records[semaphorePrefix+"db"] = m.state.encoder.Encode(record)
-	m.state = nextLeader(m, m.state, m.now, m.records)
-	m.definer = byCallers
-	m.creator = Holder{Principal: record.Creator, Realm: record.CreatorRealm}
-	m.seen["rolled back"]++
 }
 
 // compare delivers the events, and fails unless db is as the model has it, or was rightly forgotten.

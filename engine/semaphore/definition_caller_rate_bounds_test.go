@@ -121,17 +121,22 @@ func TestOnlyANameWithNothingButACallersRateTakesAFirstLimit(t *testing.T) {
 
 func TestARateKeepsTheRestOfTheDefinition(t *testing.T) {
 	w := newWorkload(t)
-	create := func(a *Acquire) {
-		a.Limit = 3
-		a.Create = &Definition{Limit: 3, TTL: time.Minute}
-	}
-	for _, change := range []func(*Acquire){create, asLease} {
+	w.loadCreatedWithSettings("sms", Definition{Limit: 3, TTL: time.Minute})
+	for _, change := range []func(*Acquire){func(a *Acquire) { a.Limit = 3 }, asLease} {
 		w.expectKind("the request", w.consumeAt("sms", "anna", int64(5+len(w.callers)), change), nil)
 
 		if d := w.mustFind("sms").def; d.Limit != 3 || d.TTL != time.Minute || !d.HasBudgets() {
 			t.Errorf("got %+v, want the limit 3, the TTL 1m and a rate", d)
 		}
 	}
+}
+
+// loadCreatedWithSettings has a new leader load a semaphore that a request of anna has created with the definition d.
+// A request can name only a limit and a rate, but such a semaphore may be stored with any settings.
+func (w *workload) loadCreatedWithSettings(name string, d Definition) {
+	record := semaphoreRecord{Definition: d.WithDefaults(), Rev: 1, Creator: "anna"}
+	w.records[semaphorePrefix+name] = w.state.encoder.Encode(record)
+	w.state = nextLeader(w, w.state, w.now, w.records)
 }
 
 // A request that is not allowed to replace the rate must not prolong that pause, or a busy name would keep its rate.

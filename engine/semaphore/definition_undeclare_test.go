@@ -96,31 +96,6 @@ func TestUndeclareIgnoresTheConditionIfAbsent(t *testing.T) {
 	}
 }
 
-func TestAWaiterAdoptsWithItsWholeDefinitionOrNotAtAll(t *testing.T) {
-	type outcome struct {
-		hasRate     bool
-		description string
-	}
-	for name, c := range map[string]struct {
-		create Definition
-		want   outcome
-	}{
-		"a description":                 {Definition{Limit: 1, Description: "mine"}, outcome{true, "mine"}},
-		"a setting that ends the lease": {Definition{Limit: 1, HoldMax: time.Minute}, outcome{}},
-	} {
-		w := newWorkload(t)
-		w.mustDeclare("db", Definition{Limit: 1})
-		w.consumeAt("db", "anna", 0, asLease)
-		w.consumeAt("db", "anna", 5, asLease, withLimit, func(a *Acquire) { a.Create, a.Wait = &c.create, time.Minute })
-
-		d := w.mustUndeclare("db").Definition
-
-		if got := (outcome{d.HasBudgets(), d.Description}); got != c.want {
-			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
-		}
-	}
-}
-
 // Only a deleted trial has tenants when it is adopted. There are more of them than the ledger sweeps in one step.
 func TestAnAdoptionDropsTheBalancesOfAllTenantsImmediately(t *testing.T) {
 	w := newWorkload(t)

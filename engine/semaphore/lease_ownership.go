@@ -62,12 +62,6 @@ func (r *request) isFormerAcquire(id string) bool {
 	return slices.Contains(r.formerAcquireIDs, id) || (id == r.id && id != r.latestAcquireID)
 }
 
-// isAttachedSince reports whether a is the latest acquire of r, and another call has attached the lease since. That
-// matters only after a rolling upgrade, because a leader before release 0.22 adds no former acquire for an attach.
-func (r *request) isAttachedSince(a *Acquire) bool {
-	return a.ID == r.latestAcquireID && r.call.ID != "" && r.call.ID != a.Call.ID
-}
-
 // checkCall returns ErrMoved if the call c may not attach or release the lease of r. That is so if c is displaced, or
 // if another call has the key exclusively.
 func (r *request) checkCall(c Call) error {

@@ -83,9 +83,6 @@ func TestANewNameForgetsTheLongestIdleNameOfItsUser(t *testing.T) {
 
 // Each case makes the name old. anna then holds a lock, which takes the rest of the room, and asks for a new name.
 func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
-	creating := func(d Definition) func(*Acquire) {
-		return func(a *Acquire) { a.Limit, a.Create = d.Limit, &d }
-	}
 	forASecond := func(a *Acquire) { a.TTL = time.Second }
 	expireWithARate := func(w *workload) {
 		w.consumeAt("old", "anna", 0, withLimit, naming(quickRate), asLease, forASecond)
@@ -114,7 +111,8 @@ func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
 			w.release(lease, Usage{})
 		}, ReturnMax},
 		"cooling": {func(w *workload) {
-			w.consumeAt("old", "anna", 0, creating(Definition{Limit: 1, MinHold: time.Minute}))
+			w.loadCreatedWithSettings("old", Definition{Limit: 1, MinHold: time.Minute})
+			w.consumeAt("old", "anna", 0)
 		}, time.Minute},
 		"spent": {func(w *workload) {
 			w.consumeAt("old", "anna", 0, withLimit, naming(Budget{Amount: 1, Per: time.Minute}))
@@ -124,7 +122,7 @@ func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
 			expireWithARate(w)
 			w.failover()
 		}, EndedKept},
-		"paused": {func(w *workload) { w.consumeAt("old", "anna", 0, creating(Definition{Limit: 1, Paused: true})) }, 0},
+		"paused": {func(w *workload) { w.loadCreatedWithSettings("old", Definition{Limit: 1, Paused: true}) }, 0},
 		"undeclared": {func(w *workload) {
 			w.useLocks("anna", "old")
 			w.mustDeclare("old", Definition{Limit: 2})

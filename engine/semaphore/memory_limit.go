@@ -47,9 +47,6 @@ func (a *Acquire) Footprint() int {
 	if a.Rate != nil {
 		n += entryBytes
 	}
-	if a.Create != nil {
-		n += definitionFootprint(a.Create)
-	}
 	return n
 }
 

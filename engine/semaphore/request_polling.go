@@ -17,7 +17,7 @@ import (
 // queue for one Stay, and not for a thousand.
 //
 // Invariant: no caller knows of an uncollected lease. Only for that reason may it end early, as it does if it is
-// revoked or superseded, or its semaphore is paused. leaseRecord.Uncollected says how that holds with an older leader.
+// revoked or superseded, or its semaphore is paused.
 
 // ReasonUncollected is the Ended.Reason of an uncollected lease that has expired because no poll came for it.
 const ReasonUncollected = "its caller did not come back to collect it"

@@ -53,8 +53,6 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 		if sem == nil || (sem.orphaned && a.Arrival == 0) {
 			return nil, unknownSemaphore(name)
 		}
-	case sem != nil && sem.trialIsOver() && sem.busy() && !CallersCanName(new(a.ownDefinition())):
-		return s.previewEnforcedTrial(sem, a)
 	case sem == nil || sem.trialIsOver():
 		if err := s.makeRoomForRate(a); err != nil {
 			return nil, err
@@ -68,16 +66,11 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 	return sem, nil
 }
 
-// limitMismatch returns an error if the call names a definition that differs from the one with which an earlier request
+// limitMismatch returns an error if the call names a limit that differs from the one with which an earlier request
 // created sem. The definition of an operator or a template wins without an error.
 func (sem *semaphore) limitMismatch(a *Acquire) *Error {
-	if a.Limit == 0 || !sem.definedByCallers() {
-		return nil
-	}
 	limit := sem.def.Limit
-	withoutRate := sem.def
-	withoutRate.Limits = nil
-	if a.Limit == limit && (a.Create == nil || a.Create.WithDefaults() == withoutRate) {
+	if a.Limit == 0 || a.Limit == limit || !sem.definedByCallers() {
 		return nil
 	}
 	return &Error{
@@ -98,12 +91,9 @@ func (sem *semaphore) limitMismatch(a *Acquire) *Error {
 // (definition_adopt.go). That semaphore then gets the definition of sem, and is returned instead.
 func (s *State) create(sem *semaphore, by *Holder, needed []*semaphore) *semaphore {
 	if old, ok := s.semaphores.Get(sem.name); ok {
-		switch {
-		case sem.orphaned:
-			s.enforceTrial(old, sem.def)
-		case old.ownerless():
+		if old.ownerless() {
 			s.adopt(old, sem.def, by)
-		default:
+		} else {
 			s.applyRevision(old, sem.def)
 		}
 		return old

@@ -99,10 +99,5 @@ func (a *Acquire) Validate() error {
 			}
 		}
 	}
-	if a.Create != nil {
-		if err := a.Create.Validate(); err != nil {
-			return err
-		}
-	}
 	return validCosts("cost", a.Cost)
 }

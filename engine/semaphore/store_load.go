@@ -426,7 +426,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 		OverLimit:    record.OverLimit,
 		Uncollected:  record.Uncollected,
 	}
-	if record.Uncollected && record.Caller == unknownCaller(r.id) {
+	if record.Uncollected && record.Caller == r.id+"?" { // Releases up to 0.22 stored this in place of no Caller.
 		r.latestAcquireID = r.id
 	}
 	r.awaitsUsage = record.AwaitsUsage

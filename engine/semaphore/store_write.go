@@ -12,11 +12,12 @@ import (
 // values that the nodes store, and store_load.go reads them back. Whoever changes a stored field marks its owner dirty,
 // as with markLeaseDirty. Take then encodes each dirty record once, however often it has changed.
 //
-// During an upgrade an older release may lead, so the comments say from which storage format (SetFormat) a field is
-// stored, and which leaders erase it.
+// A record that an earlier release wrote lacks the later fields, so the zero value of each must be safe. Package storage
+// has the history, and says how to add a field. The decoder ignores the case of keys, so a new key must differ from the
+// old ones by more than case.
 
-// These are the keys of the records. The queues are not stored (queue_failover.go). Packages tombstone (since format
-// 3), budget (4) and definition (5) write further records.
+// These are the keys of the records. The queues are not stored (queue_failover.go). Packages tombstone, budget and
+// definition write further records.
 const (
 	// semaphorePrefix is followed by the semaphore's name.
 	semaphorePrefix = "s/"
@@ -28,14 +29,13 @@ const (
 	// data. During that pause, it includes the leases that were lost.
 	longestKey = "longest"
 
-	// usagePrefix is followed by the name of a semaphore that has a usageRecord. Like templatePrefix and emptiedKey, it
-	// is stored from format 3.
+	// usagePrefix is followed by the name of a semaphore that has a usageRecord.
 	usagePrefix = "u/"
 	// templatePrefix is followed by the template's pattern.
 	templatePrefix = "t/"
 	// emptiedKey has the time of State.EmptyBudgets, in nanoseconds on the leader's clock.
 	emptiedKey = "emptied"
-	// topUpKeyPrefix is followed by TopUp.keyHash. Releases up to 0.11 keep these records, and do not read them.
+	// topUpKeyPrefix is followed by TopUp.keyHash.
 	topUpKeyPrefix = "k/"
 )
 
@@ -54,19 +54,15 @@ type semaphoreRecord struct {
 	WaitedLately bool       `json:"l,omitempty"`
 	Template     string     `json:"p,omitempty"`
 	// SlotNames has the name of each slot, by its number.
-	SlotNames []string `json:"n,omitempty"`
-	// Creator may be erased by a leader of format 2.
-	Creator string `json:"c,omitempty"`
-	// CreatorRealm is erased by a leader before release 0.20. A creator with a realm can then no longer change the rate.
-	CreatorRealm string `json:"cr,omitempty"`
-	// OwnPause repeats Definition.Paused if that overrides the template. It is stored from format 4.
+	SlotNames    []string `json:"n,omitempty"`
+	Creator      string   `json:"c,omitempty"`
+	CreatorRealm string   `json:"cr,omitempty"`
+	// OwnPause repeats Definition.Paused if that overrides the template.
 	OwnPause *bool `json:"z,omitempty"`
-	// Shared is the key of the record with the template's definition. It is stored from format 5.
-	Shared string `json:"f,omitempty"`
-	// Promotions are erased by a leader of release 0.10, and the requests then have their old positions.
+	// Shared is the key of the record with the template's definition.
+	Shared     string       `json:"f,omitempty"`
 	Promotions []*promotion `json:"j,omitempty"`
-	// Undeclared is set, in place of ChangedAt and ChangedBy, while the semaphore is undeclared. A leader before release
-	// 0.21 ignores and erases it, and so finds a semaphore that its callers have defined.
+	// Undeclared is set, in place of ChangedAt and ChangedBy, while the semaphore is undeclared.
 	Undeclared *undeclaredRecord `json:"ud,omitempty"`
 }
 
@@ -84,7 +80,7 @@ type usageRecord struct {
 	Idle []int `json:"i,omitempty"`
 	// Lost is the Unix time of a loss of data that emptied the budgets, or 0.
 	Lost int64 `json:"l,omitempty"`
-	// Waiters counts the waiters that the next leader must wait for (queue_failover.go). It is stored from format 4.
+	// Waiters counts the waiters that the next leader must wait for (queue_failover.go).
 	Waiters longWaiters `json:"w,omitzero"`
 }
 
@@ -115,8 +111,6 @@ type leaseRecord struct {
 	Reason      string        `json:"y,omitempty"`
 	EndedAt     time.Duration `json:"z,omitempty"`
 
-	// A leader of format 2 erases this group of fields. It ignores the case of JSON keys, so a new key must differ from
-	// the old keys by more than case.
 	Caller        string            `json:"c,omitempty"` // Caller is left out if it equals the ID.
 	FormerCallers []string          `json:"o,omitempty"`
 	Attributes    map[string]string `json:"b,omitempty"`
@@ -125,36 +119,21 @@ type leaseRecord struct {
 	Revoked       bool              `json:"r,omitempty"`
 	RevokeReason  string            `json:"n,omitempty"`
 
-	// AwaitsUsage is ignored by a leader of format 3, which takes no report of usage after a lease's end.
 	AwaitsUsage bool `json:"au,omitempty"`
-	// Date is request.grantDate. It is stored from format 4.
+	// Date is request.grantDate.
 	Date int64 `json:"da,omitempty"`
 
-	// A leader of release 0.4 erases the next three fields whenever the lease moves to another caller. The lease then
-	// has no Call, and a cancel never undoes its grant.
 	Call       string `json:"ca,omitempty"` // Call is left out if it equals the Key.
 	Attempt    uint32 `json:"at,omitempty"`
 	MayBeInUse bool   `json:"he,omitempty"`
 
-	// Exclusive and Disconnected are erased by a leader of release 0.5. Without Exclusive, Disconnected only serves the
-	// list of leases. It cannot allow a takeover later, because every release clears it when it sets Exclusive.
-	Exclusive    bool `json:"ex,omitempty"`
-	Disconnected bool `json:"dc,omitempty"`
-	// OverLimit is stored from format 6.
-	OverLimit bool `json:"ov,omitempty"`
-	// Uncollected is erased when a leader of release 0.15 writes the record. Such a leader must not hand the lease out
-	// without doing so, or the next leader would take a lease that is in use for uncollected. It writes the record for
-	// every repetition except a resent copy of the latest call. So Caller names a call that does not exist.
-	Uncollected bool `json:"uc,omitempty"`
-	// PromisedEnd is ignored and erased by a leader before release 0.18, under which a grace can cut a renewal short.
-	PromisedEnd time.Duration `json:"pe,omitempty"`
-	// DisplacedCalls is ignored and erased by a leader before release 0.22, under which those calls can take the lease
-	// back.
-	DisplacedCalls []string `json:"fc,omitempty"`
+	Exclusive      bool          `json:"ex,omitempty"`
+	Disconnected   bool          `json:"dc,omitempty"`
+	OverLimit      bool          `json:"ov,omitempty"`
+	Uncollected    bool          `json:"uc,omitempty"`
+	PromisedEnd    time.Duration `json:"pe,omitempty"`
+	DisplacedCalls []string      `json:"fc,omitempty"`
 }
-
-// unknownCaller returns leaseRecord.Caller for the uncollected lease with this ID.
-func unknownCaller(id string) string { return id + "?" }
 
 type permitsRecord struct {
 	Semaphore string `json:"s"`
@@ -169,7 +148,6 @@ type permitsRecord struct {
 	Share string     `json:"h,omitempty"`
 	Note  PolicyNote `json:"p,omitzero"`
 
-	// Unpaid is erased by a leader of release 0.6, and then the metrics lack this cost.
 	Unpaid map[string]int64 `json:"u,omitempty"`
 }
 
@@ -381,9 +359,6 @@ func (record *leaseRecord) set(r *request) {
 	record.Revocable = r.revocable
 	record.OverLimit = l.OverLimit
 	record.Uncollected = l.Uncollected
-	if l.Uncollected && record.Caller == "" {
-		record.Caller = unknownCaller(r.id)
-	}
 	record.AwaitsUsage = r.awaitsUsage
 	record.Date = r.grantDate
 	record.Exclusive = r.exclusion.on

@@ -46,7 +46,7 @@ var retryStyles = map[string]retryStyle{
 	},
 }
 
-// withFixedAdvice returns style for a server that always advises 5 s, as release 0.21 did.
+// withFixedAdvice returns style for a server that always advises 5 s.
 func withFixedAdvice(style retryStyle) retryStyle {
 	return func(_ Refusal, random *rand.Rand) time.Duration {
 		return style(Refusal{RetryAfter: 5 * time.Second}, random)

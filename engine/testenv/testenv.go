@@ -247,11 +247,3 @@ func commandWithin(limit time.Duration, name string, args ...string) *exec.Cmd {
 	cmd.WaitDelay = Patience // its children may keep the output open
 	return cmd
 }
-
-// Eventually waits until done returns true.
-//
-// Deprecated: use [Await], which shows what it saw last.
-func Eventually(t testing.TB, what string, done func() bool) {
-	t.Helper()
-	AwaitEqual(t, what, true, done)
-}

@@ -35,7 +35,7 @@ type Error struct {
 	Budget string `json:"budget,omitempty"`
 	// Burst is the largest cost that this budget allows.
 	Burst int64 `json:"burst,omitempty"`
-	// Policy names the policy that denied the request or failed. A leader before release 0.19 leaves it out.
+	// Policy names the policy that denied the request or failed.
 	Policy string `json:"policy,omitempty"`
 }
 

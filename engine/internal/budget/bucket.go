@@ -107,7 +107,7 @@ type bucket struct {
 	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
 	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
 	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has filled the quota since then.
-	TopUp    int64         `json:"x,omitempty"` // TopUp raises a quota in that window. Release 0.10 erases it.
+	TopUp    int64         `json:"x,omitempty"` // TopUp raises a quota in that window.
 	rule     *rule
 }
 

@@ -36,8 +36,6 @@ type Budget struct {
 	Per    time.Duration `json:"per"`             // Per is 1 ms to 366 days.
 	Burst  int64         `json:"burst,omitempty"` // Burst is at most AmountMax. Default: Amount.
 
-	// The fields below need format 4.
-
 	// Window is hour, day or month of the calendar. With it, Per and Burst are 0.
 	Window string `json:"window,omitempty"`
 	// Zone is the IANA name of the time zone of Window. Default: UTC.

@@ -1,10 +1,9 @@
-// Package definition says what a semaphore is: its fields, their defaults and bounds, and the storage format that they
-// need.
+// Package definition says what a semaphore is: its fields, and their defaults and bounds.
 //
 // # Adding a field
 //
 // Add two samples to server/command/tests/fields_test.go, which then fails until each conversion knows the field. List
-// the field in the comment of engine.Definition too. Package storage says whether it needs a new storage format.
+// the field in the comment of engine.Definition too. Package storage says what a rolling upgrade demands of it.
 package definition
 
 import (
@@ -70,11 +69,9 @@ type Definition struct {
 	PriorityStep time.Duration `json:"priority_step,omitempty"`
 
 	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease.
-	// It needs storage format 6.
 	ObserveOnly bool `json:"observe_only,omitempty"`
 
-	// Pause has the details of Paused, from storage format 5 on. Callers set only its Reason, and semaphore.State fills
-	// in the other fields.
+	// Pause has the details of Paused. Callers set only its Reason, and semaphore.State fills in the other fields.
 	Pause Pause `json:"pause,omitzero"`
 }
 
@@ -104,8 +101,7 @@ const ChainName = "builtin:chain"
 // IsChain reports whether b stands for a list of policies. An upload to an earlier release may have the same name.
 func (b *Binding) IsChain() bool { return b.Name == ChainName && strings.HasPrefix(b.Config, "[") }
 
-// Limits are the parts of a Definition that need storage format 3, or 4 where they say so. They are shared, so never
-// change them: make a copy.
+// Limits are the parts of a Definition that most semaphores lack. They are shared, so never change them: make a copy.
 type Limits struct {
 	// Budgets is keyed by name. A name has letters, digits, _ and -.
 	Budgets map[string]budget.Budget `json:"budgets,omitempty"`
@@ -119,7 +115,7 @@ type Limits struct {
 	DisabledSlots []string `json:"disabled_slots,omitempty"`
 
 	// ShareBudgets has the budgets that each share pays besides Budgets, by the share's name. "*" applies to unlisted
-	// shares. It names up to ShareOverridesMax shares and budget.CountMax different budgets, and needs format 4.
+	// shares. It names up to ShareOverridesMax shares and budget.CountMax different budgets.
 	ShareBudgets map[string]map[string]budget.Budget `json:"share_budgets,omitempty"`
 }
 

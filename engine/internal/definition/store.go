@@ -13,7 +13,7 @@ import (
 // A template such as "customer-*" can define thousands of semaphores, and a copy of its definition in each would waste
 // memory and storage. So this file keeps each definition once, and counts the references to it.
 
-// RecordPrefix and a hash of a shared definition make the key of its record, since storage format 5.
+// RecordPrefix and a hash of a shared definition make the key of its record.
 const RecordPrefix = "d/"
 
 // Shared is one version of a template's definition, to which the template and its semaphores refer. It outlives an edit

@@ -31,7 +31,7 @@ type Tenure struct {
 	Since int64
 	// SinceCommit is how long ago the replica last committed a batch.
 	SinceCommit time.Duration
-	// ListsFollowers says that the replica has kept a list of its followers, which needs storage format 4.
+	// ListsFollowers says that the replica has kept a list of its followers.
 	ListsFollowers bool
 	// Peers has the IDs of the other replicas that it knew in the minute before that commit, or has seen since.
 	Peers []string
@@ -86,7 +86,7 @@ func (s Snapshot) missingReport() string {
 			return slices.Contains(strings.Fields(n.Report.Witnesses), peer)
 		}
 		if s.count(hasReport) < s.quorum() { // rule: each peer vouches on a quorum of the nodes
-			return "another server did not report: it has stopped, is cut off, or is older than release 0.10"
+			return "another server did not report: it has stopped or is cut off"
 		}
 	}
 	return ""
