@@ -50,31 +50,31 @@ func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 // relabelling is a reign in an older storage format.
 type relabelling struct {
 	ctx           context.Context // ctx ends with the reign.
-	outdatedPeers chan string     // outdatedPeers gets the name of a server that cannot read the newest format.
+	outdatedPeers chan struct{}   // outdatedPeers signals that a connected server cannot read the newest format.
 }
 
 // relabel ends a reign in an older storage format. It upgrades the format, unless an outdated server connects first.
 func (e *Engine) relabel(reign *quorum.Reign) {
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
-	r := &relabelling{ctx: ctx, outdatedPeers: make(chan string, 1)}
+	r := &relabelling{ctx: ctx, outdatedPeers: make(chan struct{}, 1)}
 	e.relabelling.Store(r)
 	defer e.relabelling.Store(nil)
 	select {
 	case <-reign.Done():
-	case name := <-r.outdatedPeers:
-		reign.Fail(fmt.Errorf("the nodes keep storage format %d, because the server %s cannot read format %d: "+
+	case <-r.outdatedPeers:
+		reign.Fail(fmt.Errorf("the nodes keep storage format %d, because another server cannot read format %d: "+
 			"upgrade or stop all servers that are so old, and start this one again",
-			reign.Format(), name, quorum.NewestFormat()))
+			reign.Format(), quorum.NewestFormat()))
 	case <-time.After(peersConnectWithin):
 		e.cfg.Log.Info("upgrading the storage format", "from", reign.Format(), "to", quorum.NewestFormat())
 		reign.Upgrade()
 	}
 }
 
-// checkPeer reports a follower to outdatedPeers if its first message shows that it is outdated. It drops the
+// checkPeer signals outdatedPeers if the first message of a follower shows that it is outdated. It drops the
 // follower's commands, and returns when the connection or the reign ends.
-func (r *relabelling) checkPeer(conn Conn, follower *sender, serverID string) error {
+func (r *relabelling) checkPeer(conn Conn, follower *sender) error {
 	stopWatching := context.AfterFunc(r.ctx, func() { _ = conn.Close() }) // Closing conn ends Receive.
 	defer stopWatching()
 	for first := true; ; first = false {
@@ -84,7 +84,7 @@ func (r *relabelling) checkPeer(conn Conn, follower *sender, serverID string) er
 		}
 		if first && versionOf(commands).Newest < quorum.NewestFormat() {
 			select {
-			case r.outdatedPeers <- serverID:
+			case r.outdatedPeers <- struct{}{}:
 			default: // One outdated server is reason enough.
 			}
 		}

@@ -257,8 +257,8 @@ func TestALeaderFailsAndChangesNothingWhileAnOutdatedServerIsConnected(t *testin
 			err = leader.Ready(t.Context())
 
 			<-leader.Failed()
-			if err == nil || !strings.Contains(err.Error(), "the server outdated cannot read format 6") {
-				t.Errorf("got %v, want an error that names the outdated server", err)
+			if err == nil || !strings.Contains(err.Error(), "another server cannot read format 6") {
+				t.Errorf("got %v, want an error about the outdated server", err)
 			}
 			time.Sleep(time.Minute)
 			after := node.State()
