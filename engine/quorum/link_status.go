@@ -168,6 +168,8 @@ func (l *link) logWarnings(record Record) {
 		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
 			"grants pause for the longest TTL in use. If all servers stop and no data is left, permitd starts empty "+
 			"and without a pause, so permits may be held twice. To avoid both, use three nodes, "+
-			"or one that has no replica, appendonly yes and appendfsync always", "node", l.node.Name())
+			"or one that has no replica, appendonly yes and appendfsync always. "+
+			"Switch appendonly on with CONFIG SET first, or Redis restarts empty: see /docs/redis#switching-appendonly-on",
+			"node", l.node.Name())
 	}
 }

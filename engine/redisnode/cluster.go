@@ -20,18 +20,19 @@ import (
 // may belong to another cluster.
 const memberLookupTimeout = time.Second
 
-// askMember asks a member which master has the node's keys. It reads one of the keys, which needs no further
-// permission: the member either answers itself, or names the master in a MOVED error. If the Redis user may run CLUSTER
-// NODES, the answer also has the IDs of the cluster's members.
+// askMember asks a member which master has the node's keys. If the Redis user may run CLUSTER NODES, the answer also
+// has the IDs of the cluster's members.
 func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 	var nodes string
+	clusterNodes := &n.clusterNodes[slices.Index(n.hosts, host)]
 	err := n.query(ctx, host, n.login, func(c *redis.Client) error {
-		err := c.HLen(ctx, n.stateKey).Err()
-		if _, moved := redis.IsMovedError(err); err != nil && !moved {
+		err := n.probeSlot(ctx, c)
+		if _, moved := redis.IsMovedError(err); (err != nil && !moved) || !clusterNodes.mayAsk() {
 			return err
 		}
 		var nodesErr error
 		nodes, nodesErr = c.ClusterNodes(ctx).Result()
+		clusterNodes.note(nodesErr)
 		if redis.HasErrorPrefix(nodesErr, "This instance has cluster support disabled") {
 			return errNoCluster
 		}
@@ -58,6 +59,18 @@ func (n *Node) askMember(ctx context.Context, host string) (a answer) {
 		}
 	}
 	return a
+}
+
+// probeSlot returns nil if a member has the node's keys, and a MOVED error if another master has them. It deletes a
+// field that never exists, which needs no further permission. A read would not do: with cluster-allow-reads-when-down,
+// a member that is cut off still answers it, and names a master that has been replaced.
+func (n *Node) probeSlot(ctx context.Context, member *redis.Client) error {
+	err := member.HDel(ctx, n.stateKey, ".probe").Err()
+	// Redis checks these two after the slot, so the member is the master.
+	if redis.HasErrorPrefix(err, "MISCONF") || redis.HasErrorPrefix(err, "NOREPLICAS") {
+		return nil
+	}
+	return err
 }
 
 // slotOwner returns the master on which the answers of the listed members agree, and remembers its cluster. A listed

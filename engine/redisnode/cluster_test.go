@@ -243,3 +243,28 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 	awaitLeadAndClose(first)
 	awaitLeadAndClose(start(ours.Addr, "")) // Once there is a state, one answer is enough.
 }
+
+// A master that has lost the other masters may have been replaced. If it named itself, it would contradict the other
+// listed members, and no connection could be made until the partition ends.
+func TestAMemberThatIsCutOffNamesNoMasterThoughItAllowsReads(t *testing.T) {
+	t.Parallel()
+	members := redistest.StartCluster(t, 3, 0, "--cluster-allow-reads-when-down", "yes")
+	cutOff := members[0] // It has the hash tag b.
+	cutOff.Do("CONFIG", "SET", "cluster-node-timeout", 200)
+	members[1].Kill()
+	members[2].Kill()
+	cutOff.Await("cluster_state:fail", "CLUSTER", "INFO")
+
+	for _, tag := range []string{"a", "b"} {
+		_, err := nodeAt(t, "redis+cluster://"+cutOff.Addr+"/"+tag).Connect(t.Context())
+
+		assertErrorContains(t, tag, err, "no cluster member reports its address")
+	}
+}
+
+func TestAMasterThatRefusesWritesStillNamesItself(t *testing.T) {
+	t.Parallel()
+	master := redistest.StartCluster(t, 1, 0, "--min-replicas-to-write", "1")[0]
+
+	awaitConnect(t, nodeAt(t, "redis+cluster://"+master.Addr))
+}

@@ -14,9 +14,50 @@ func (s serverInfo) keepsData(declared bool) bool {
 	return (declared || s.whyNoFlush() == "") && !s.replicated() && !s.answersEarly()
 }
 
+// keptData reports whether this process can have all that a durable Redis had before it was restarted.
+func (s serverInfo) keptData(declared bool) bool {
+	if s.switchedOn { // rule: a Redis that started without its append-only file has lost data
+		return false
+	}
+	return s.keepsData(declared)
+}
+
+const (
+	seeSwitchingOn    = "see /docs/redis#switching-appendonly-on"
+	switchedOnWarning = "it seems to have started without appendonly, so it may have loaded an old snapshot: " + seeSwitchingOn
+)
+
+// judgeAppendOnly finds out for a new connection whether appendonly was switched on while Redis ran. Redis chooses its
+// file at the start, so it has then loaded a snapshot, although it now looks durable. commandStats is that part of INFO.
+//
+// Redis does not show this, but the switch leaves two signs: a call of CONFIG SET, and a rewrite of the append-only
+// file. Either alone is common on a durable Redis. CONFIG RESETSTAT erases the first sign, and so stands in for it.
+func (s *serverInfo) judgeAppendOnly(commandStats map[string]string) {
+	wasConfigured := commandStats["cmdstat_config|set"] != "" || commandStats["cmdstat_config|resetstat"] != ""
+	hasRewritten := cmp.Or(s.info["aof_last_rewrite_time_sec"], "-1") != "-1"
+	s.switchedOn = s.info["aof_enabled"] == "1" && wasConfigured && (hasRewritten || s.isRewriting())
+	s.firstFilePending = s.switchedOn && s.isRewriting() && s.info["aof_base_size"] == "0"
+}
+
+// followAppendOnly is judgeAppendOnly for a poll, which knows from the poll before it whether appendonly was off.
+func (s *serverInfo) followAppendOnly(before serverInfo) {
+	s.switchedOn = before.switchedOn
+	hadNoFile := before.info["aof_enabled"] != "1" || before.firstFilePending
+	s.firstFilePending = hadNoFile && s.isRewriting()
+}
+
+// isRewriting reports whether Redis is writing a new append-only file, or is about to. It retries a first file that failed.
+func (s serverInfo) isRewriting() bool {
+	return s.info["aof_rewrite_in_progress"] == "1" || s.info["aof_rewrite_scheduled"] == "1"
+}
+
 // durabilityNote says why Redis is not durable, or that its settings contradict declared. Otherwise it returns "".
 func (s serverInfo) durabilityNote(declared bool) string {
 	const notDurable = "it does not count as durable, because "
+	advice := ""
+	if s.info["aof_enabled"] != "1" {
+		advice = "; switch it on with CONFIG SET first, or Redis restarts empty: " + seeSwitchingOn
+	}
 	switch why := s.whyNoFlush(); {
 	case s.replicated():
 		return notDurable + "it uses or has used replication"
@@ -25,9 +66,9 @@ func (s serverInfo) durabilityNote(declared bool) string {
 	case why == "", declared && why == settingsUnknown:
 		return ""
 	case declared:
-		return "it is declared durable, but " + why + ", so a crash can lose leases unnoticed"
+		return "it is declared durable, but " + why + ", so a crash can lose leases unnoticed" + advice
 	default:
-		return notDurable + why
+		return notDurable + why + advice
 	}
 }
 
@@ -39,6 +80,8 @@ func (s serverInfo) whyNoFlush() string {
 	switch {
 	case s.info["aof_enabled"] != "1":
 		return "its appendonly is not yes"
+	case s.firstFilePending:
+		return "its first append-only file is not complete yet"
 	case s.config["appendfsync"] == "":
 		return settingsUnknown
 	case s.config["appendfsync"] != "always":

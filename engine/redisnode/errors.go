@@ -34,6 +34,10 @@ func explain(err error) error {
 	}
 	// Echoed arguments are cut off, because those of AUTH are secret.
 	if command, _, echoed := strings.Cut(answer.Error(), ", with args beginning with"); echoed {
+		_, hungUp := answer.(refusal) // Redis itself keeps the connection after an unknown command.
+		if strings.HasPrefix(command, "ERR unknown command") && !hungUp {
+			return fmt.Errorf("%w: Redis lacks a command, perhaps by rename-command: %s", quorum.ErrInvalidNode, command)
+		}
 		return errors.New(command)
 	}
 	word, text, _ := strings.Cut(answer.Error(), " ")

@@ -223,9 +223,11 @@ var conditions = []condition{
 	{"foreign.lua", "leader", "'^%+?%d+ %S+ %S+ %S*$'", map[string]string{"removed": "'never'", "any value": "'.'"}},
 	{"foreign.lua", "keys", "ipairs(KEYS)", map[string]string{"only the state": "ipairs({KEYS[1]})"}},
 
-	{"rights.lua", "missing right", "not redis.acl_check_cmd(unpack(call))", map[string]string{
-		"removed":        "false",
-		"skips the last": "call[1] ~= 'time' and not redis.acl_check_cmd(unpack(call))",
+	{"rights.lua", "missing right", "not (exists and allowed)", map[string]string{
+		"removed":          "false",
+		"skips the last":   "call[1] ~= 'time' and not (exists and allowed)",
+		"only if denied":   "not allowed",
+		"only if disabled": "not exists",
 	}},
 }
 
@@ -233,7 +235,7 @@ var conditions = []condition{
 var scriptTests = []mutation.Suite{
 	{Dir: ".", Run: "TheReadScript|NeverUsed|ForeignKey"},
 	{Dir: ".", Run: "AreNodes/in_memory", Skip: "//(pages|large|256)"},
-	{Dir: ".", Run: "AReloadDoesNotEnd|ADeclaration|AnotherRun|ANodeKeeps|AMissingRight|AReportOnAnOlder"},
+	{Dir: ".", Run: "AReloadDoesNotEnd|ADeclaration|AnotherRun|ANodeKeeps|AMissingRight|ADisabled|AReportOnAnOlder"},
 	{Dir: ".", Run: "AreNodes/in_memory/(pages|large)"},
 }
 

@@ -5,7 +5,8 @@ for _, call in ipairs({
   {'hget', state, 'field'}, {'hmget', state, 'field'}, {'hlen', state}, {'hscan', state, '0'}, {'hset', state, 'field', 'value'},
   {'hdel', state, 'field'}, {'unlink', reload}, {'rename', reload, state}, {'time'},
 }) do
-  if not redis.acl_check_cmd(unpack(call)) then
+  local exists, allowed = pcall(redis.acl_check_cmd, unpack(call)) -- It fails for a command that was renamed or disabled.
+  if not (exists and allowed) then
     table.insert(missing, call[1])
   end
 end

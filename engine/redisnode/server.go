@@ -21,6 +21,11 @@ type serverInfo struct {
 	foundBy string // foundBy is address.mode.
 	info    map[string]string
 	config  map[string]string // config is empty if the user may not run CONFIG GET.
+
+	// switchedOn says that appendonly seems to have been switched on between Redis's start and this connection's.
+	switchedOn bool
+	// firstFilePending says that appendonly was switched on, and that Redis has not completed its first file.
+	firstFilePending bool
 }
 
 // serverQuery is the INFO and CONFIG GET that go with each reading of the record.
@@ -29,11 +34,14 @@ type serverQuery struct {
 	config *redis.MapStringStringCmd
 }
 
-func queueServerQuery(ctx context.Context, pipe redis.Pipeliner) serverQuery {
+// queueServerQuery queues INFO, and also CONFIG GET if withConfig is set.
+func queueServerQuery(ctx context.Context, pipe redis.Pipeliner, withConfig bool) serverQuery {
 	info := pipe.Info(ctx)
 	// Redis 6 refuses a second parameter, but its INFO still arrives, so checkUsable can name its version.
 	config := redis.NewMapStringStringCmd(ctx, "config", "get", "*appendfsync*", "io-threads")
-	_ = pipe.Process(ctx, config) // A pipeline only queues the command.
+	if withConfig {
+		_ = pipe.Process(ctx, config) // A pipeline only queues the command.
+	}
 	return serverQuery{info, config}
 }
 

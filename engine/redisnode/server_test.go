@@ -471,3 +471,22 @@ func assertInvalidNode(t *testing.T, label string, err error, text string) {
 	}
 	assertErrorContains(t, label, err, text)
 }
+
+// Lists for hardening Redis advise to disable commands such as RENAME.
+func TestADisabledCommandIsNamed(t *testing.T) {
+	t.Parallel()
+	for _, right := range documentedRights {
+		command, _, _ := strings.Cut(right[1:], "|")
+		server := redistest.Start(t, "--rename-command", command, "")
+
+		conn, err := nodeAt(t, server.Addr).Connect(t.Context())
+
+		if command == "config" { // It only shows whether the node is durable.
+			testenv.NoError(t, err)
+			_ = conn.Close()
+		} else if !errors.Is(err, quorum.ErrInvalidNode) || !strings.Contains(strings.ToLower(err.Error()), command) {
+			t.Errorf("without %s: %v, want an ErrInvalidNode that names the command", command, err)
+		}
+		server.Kill()
+	}
+}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/channel"
 	"github.com/permitd/permitd/server/internal/servertest"
@@ -62,5 +63,21 @@ func TestACloseFrameArrivesAfterABurstOfMessages(t *testing.T) {
 				_ = w.Close()
 			}
 		})
+	}
+}
+
+func TestTheCloseFrameAfterALargeMessageNamesTheLimit(t *testing.T) {
+	t.Parallel()
+	w := servertest.Serve(t).Open()
+	const ping = `{"type":"ping","ref":"1"}`
+	largest := ping + strings.Repeat(" ", channel.MessageBytesMax-len(ping))
+	w.Send("%s", largest)
+	w.Expect("pong")
+
+	testenv.NoError(t, w.WriteMessage(websocket.TextMessage, []byte(largest+" ")))
+
+	_, _, err := w.ReadMessage()
+	if !websocket.IsCloseError(err, websocket.CloseMessageTooBig) || !strings.Contains(err.Error(), "up to 65536 bytes") {
+		t.Errorf("got %v, want the close code 1009 with the limit", err)
 	}
 }

@@ -73,9 +73,8 @@ func isRejectedCloseFrame(err error) bool {
 		err.Error() == "websocket: invalid utf8 payload in close frame"
 }
 
-// setUpReader sets the limit of messages, and the handlers of pings and pongs.
+// setUpReader sets the handlers of pings and pongs.
 func (c *channel) setUpReader() {
-	c.conn.SetReadLimit(MessageBytesMax)
 	c.conn.SetPongHandler(func(string) error {
 		c.noteReceived()
 		return nil
@@ -160,6 +159,8 @@ func (c *channel) handleWithBackpressure(text []byte) {
 
 // readMessage reads a WebSocket message into buf. A message of admission.BufferUncounted bytes or more counts against
 // the user's quota of buffer memory while it arrives. If that quota is used up, readMessage closes the connection.
+//
+// It also enforces MessageBytesMax, because package websocket would send a close frame that does not name the limit.
 func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 	buf.uncounted = io.LimitedReader{R: r, N: admission.BufferUncounted}
 	if n, err := buf.ReadFrom(&buf.uncounted); err != nil || n < admission.BufferUncounted {
@@ -171,7 +172,11 @@ func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 		return err
 	}
 	defer release()
-	_, err = buf.ReadFrom(r)
+	// One byte beyond the limit shows that the message is too large.
+	_, err = buf.ReadFrom(io.LimitReader(r, int64(MessageBytesMax+1-buf.Len())))
+	if buf.Len() > MessageBytesMax {
+		return websocket.ErrReadLimit
+	}
 	return err
 }
 
