@@ -14,12 +14,14 @@ import (
 	"github.com/labstack/echo/v4"
 
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/cluster"
 	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // This file keeps other sites' web pages from using the server through a visitor's browser. It checks the Host header
-// against DNS rebinding, and the Origin header against cross-site requests, and answers for CORS.
+// against DNS rebinding, and the Origin header against cross-site requests, and answers for CORS. A server
+// that is only for its own machine also refuses the callers that a reverse proxy brings from elsewhere.
 
 // checkOrigin refuses requests from foreign web pages, and answers the preflights of allowed ones. It runs before
 // routing, so that it also covers the console and unknown paths.
@@ -35,7 +37,7 @@ func (s *Server) checkOrigin(next echo.HandlerFunc) echo.HandlerFunc {
 	}
 }
 
-// checkSource checks where a request comes from: its Host and its Origin. Health checks are always answered.
+// checkSource checks where a request comes from: its Host, its proxies and its Origin. Health checks are always answered.
 func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	if isHealthCheck(r) {
 		return nil
@@ -48,6 +50,10 @@ func (s *Server) checkSource(w http.ResponseWriter, r *http.Request) error {
 	if !s.servesHost(r.Host) {
 		return api.NewProblem(api.KindWrongHost,
 			"this server does not serve the host name %s; --allow-host allows others", r.Host)
+	}
+	if s.cfg.LocalOnly && clientaddr.IsForwardedFromElsewhere(r) {
+		return api.NewProblem(api.KindForbidden, "a reverse proxy has passed this request on from another machine, "+
+			"but the server has no tokens: start it with --tokens, or with --insecure if the proxy checks its callers")
 	}
 	p := r.URL.EscapedPath()
 	mayNeedCleaning := strings.Contains(p, "//") || strings.Contains(p, "/.")

@@ -64,6 +64,34 @@ func TestHostsAreServedAsAllowed(t *testing.T) {
 	}
 }
 
+func TestALocalServerRefusesCallersThatAProxyBringsFromElsewhere(t *testing.T) {
+	t.Parallel()
+	local := servertest.Serve(t)
+	behindSignIn := servertest.Serve(t, func(c *server.Config) { c.LocalOnly, c.AllowHosts = false, []string{"a.example"} })
+	for headers, want := range map[string]int{
+		"X-Forwarded-For: 203.0.113.7":                              403,
+		"X-Forwarded-For: 127.0.0.1, 203.0.113.7":                   403,
+		"X-Forwarded-For: 203.0.113.7,127.0.0.1":                    403,
+		"X-Forwarded-For: 127.0.0.1\nX-Real-IP: 2001:db8::1":        403,
+		`Forwarded: proto=https;For="[2001:db8::1]:4711"`:           403,
+		"Forwarded: for=127.0.0.1, for=unknown":                     403,
+		"X-Forwarded-For: ":                                         200,
+		"X-Forwarded-For: 127.0.0.2:4711, ::1,\t::ffff:127.0.0.1":   200,
+		`Forwarded: for="[::1]:4711";by=203.0.113.7;host=a.example`: 200,
+	} {
+		lines := strings.Split(headers, "\n")
+		local.ExpectStatus(want, "GET", "/v1/semaphores", "", lines...)
+		local.ExpectStatus(200, "GET", "/readyz", "", lines...)
+		behindSignIn.ExpectStatus(200, "GET", "/v1/semaphores", "", lines...)
+	}
+
+	const remote = "X-Forwarded-For: 203.0.113.7"
+	refusal := local.DoRequest("PUT", db, `{"limit":9}`, remote)
+	assert.Contains(t, refusal.Body.String(), "forbidden", "--tokens", "--insecure")
+	local.ExpectStatus(404, "GET", db, "")
+	local.ExpectStatus(403, "GET", "/v1/channel", "", remote)
+}
+
 // Each page sends a preflight and an acquire, and opens a lease channel. The server's own page is allowed without CORS.
 func TestPagesOfAllowedOriginsMayAsk(t *testing.T) {
 	t.Parallel()

@@ -66,11 +66,11 @@ type Config struct {
 	// Tokens says who may do what. Default: everybody may do everything.
 	Tokens *Tokens
 	// LocalOnly refuses requests whose Host header is not localhost, a name under .localhost, a loopback address or one
-	// of AllowHosts. Set it on a loopback server without Tokens, so that web pages cannot reach the server by DNS
-	// rebinding.
+	// of AllowHosts. It also refuses requests whose X-Forwarded-For, X-Real-IP or Forwarded names another machine. Set it
+	// on a loopback server without Tokens, so that neither DNS rebinding nor a reverse proxy opens the server to others.
 	LocalOnly bool
-	// AllowHosts lists host names, without a port, that are served besides the local ones. Setting it implies
-	// LocalOnly. Default: any host name is served, unless LocalOnly is set.
+	// AllowHosts lists host names, without a port, that are served besides the local ones. All other names
+	// are then refused. Default: any host name is served, unless LocalOnly is set.
 	AllowHosts []string
 	// AllowOrigins lists the origins of web pages that may use the API, as scheme://host[:port]. Default: only the
 	// server's own pages.

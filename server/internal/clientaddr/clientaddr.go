@@ -55,6 +55,23 @@ func Of(r *http.Request, proxies []netip.Prefix) string {
 	return address.String()
 }
 
+// IsForwardedFromElsewhere reports whether a proxy's header names a caller that is not at a loopback address. Every
+// entry counts, because the caller can write the first ones itself. So does a hidden address, such as for=unknown.
+func IsForwardedFromElsewhere(r *http.Request) bool {
+	isSeparator := func(c rune) bool { return strings.ContainsRune(",; \t", c) }
+	for _, header := range []string{"X-Forwarded-For", "X-Real-Ip", "Forwarded"} {
+		for _, entry := range strings.FieldsFunc(strings.Join(r.Header[header], ","), isSeparator) {
+			caller, hasFor := strings.CutPrefix(strings.ToLower(entry), "for=")
+			namesCaller := hasFor || header != "Forwarded" // That header also has by=, host= and proto=.
+			address, _ := parseAddress(strings.Trim(caller, `"`))
+			if namesCaller && !address.IsLoopback() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // parseAddress reads an address with or without a port.
 func parseAddress(text string) (netip.Addr, bool) {
 	if withPort, err := netip.ParseAddrPort(text); err == nil {
