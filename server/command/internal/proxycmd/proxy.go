@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"os/signal"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -281,8 +282,27 @@ func (o *proxyOptions) semaphores() []string {
 	return append([]string{first}, slices.Sorted(maps.Keys(o.cfg.Request.Also))...)
 }
 
+// tlsScheme matches a list of servers of which one is reached over TLS.
+var tlsScheme = regexp.MustCompile(`(?i)(https|wss)://`)
+
+// refuseHalfGiven refuses the settings with which the proxy would silently enforce other limits, listen on all addresses,
+// or send its token without the encryption that was meant.
+func (o *proxyOptions) refuseHalfGiven(flags *pflag.FlagSet) error {
+	err := cli.RefuseEmptyFlags(flags, "listen", "url", "rate", "name-by")
+	if tlsScheme.MatchString(o.URL) {
+		err = errors.Join(err, cli.RefuseEmptyFlags(flags, "ca"))
+	} else if flags.Lookup("ca").Value.String() != "" {
+		err = errors.Join(err, errors.New(
+			"--ca or PERMITD_CA needs a --url that begins with https://, or the traffic to permitd is not encrypted"))
+	}
+	if err != nil {
+		return cli.Misconfigured("%w", err)
+	}
+	return nil
+}
+
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
-	err := o.parse(cmd, names)
+	err := cmp.Or(o.refuseHalfGiven(cmd.Flags()), o.parse(cmd, names))
 	if err != nil {
 		return err
 	}

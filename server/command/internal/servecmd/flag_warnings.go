@@ -14,13 +14,10 @@ import (
 
 // Some values of flags are valid, but cannot do what their author meant. For example, --allow-host .example.com matches
 // no request. Such a value gets only a warning, because a refusal would stop a running server at its next restart.
+// A value that makes the server less safe, or changes its store, is refused in validate.
 
-var (
-	// hostName matches a name or an IPv4 address as clients send it, without a final dot.
-	hostName = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
-	// tlsScheme matches the address of a Redis node that is reached over TLS.
-	tlsScheme = regexp.MustCompile(`(?i)^(rediss|valkeys)(\+\w+)?://`)
-)
+// hostName matches a name or an IPv4 address as clients send it, without a final dot.
+var hostName = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
 
 // flagWarnings returns a text for each value that has no effect. listenAt is where the server listens.
 func (s *serveOptions) flagWarnings(listenAt netip.AddrPort, proxies []netip.Prefix) (warnings []string) {
@@ -59,10 +56,6 @@ func (s *serveOptions) flagWarnings(listenAt netip.AddrPort, proxies []netip.Pre
 	warnIf(s.advertise != "" && !isDialable(s.advertise, listenAt.Port() == defaultPort),
 		"--advertise %q does not say where other servers reach this one: give its host:port or its IP address",
 		s.advertise)
-	usesTLS := slices.ContainsFunc(slices.Concat(s.redis, s.from.redis), tlsScheme.MatchString)
-	const notEncrypted = "%s has no effect, and the traffic to Redis is not encrypted: no node begins with rediss://"
-	warnIf(s.redisCA != "" && !usesTLS, notEncrypted, "--redis-ca")
-	warnIf(s.redisCert != "" && !usesTLS, notEncrypted, "--redis-cert")
 	warnIf(s.oldServersStopped && len(s.redis) == 0, "--old-servers-stopped has no effect without --redis")
 	return warnings
 }

@@ -34,8 +34,7 @@ func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 	testenv.Long(t)
 	certificate := testenv.NewCertificate(&x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0)}, nil)
 	cert := testenv.WriteFile(t, filepath.Join(t.TempDir(), "cert.pem"), string(certificate.CertPEM))
-	key := testenv.WriteFile(t, filepath.Join(t.TempDir(), "key.pem"), string(certificate.KeyPEM))
-	placeholders := strings.NewReplacer("NODE", testenv.Address(t), "CERT", cert, "KEY", key)
+	placeholders := strings.NewReplacer("NODE", testenv.Address(t), "CERT", cert)
 	for flags, want := range map[string]string{
 		"--allow-host=": "--allow-host is empty",
 		"--redis=":      `"--redis is empty"`,
@@ -69,12 +68,10 @@ func TestAValueThatCanHaveNoEffectGetsAWarningAndTheServerStarts(t *testing.T) {
 		"--redis NODE --advertise localhost:7707":        "",
 		"--redis NODE --advertise ::1":                   "",
 
-		"--redis NODE --redis-ca CERT":                   "--redis-ca has no effect",
-		"--redis NODE --redis-cert CERT --redis-key KEY": "--redis-cert has no effect",
-		"--redis rediss://NODE --redis-ca CERT":          "",
-		"--redis NODE --accept-failover-risk":            "--accept-failover-risk has no effect",
-		"--redis NODE --old-servers-stopped":             "",
-		"--old-servers-stopped":                          "--old-servers-stopped has no effect",
+		"--redis rediss://NODE --redis-ca CERT": "",
+		"--redis NODE --accept-failover-risk":   "--accept-failover-risk has no effect",
+		"--redis NODE --old-servers-stopped":    "",
+		"--old-servers-stopped":                 "--old-servers-stopped has no effect",
 	} {
 		t.Run(flags, func(t *testing.T) {
 			args := strings.Fields(placeholders.Replace(flags))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server"
@@ -131,20 +132,18 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 }
 
 // validate reports all invalid flags at once. It also splits --redis, and notes which flags were given.
-func (s *serveOptions) validate(given func(flag string) bool) error {
+func (s *serveOptions) validate(flags *pflag.FlagSet) error {
+	if err := s.validateStore(flags); err != nil {
+		return cli.Misconfigured("%w", err)
+	}
+	given := flags.Changed
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	var err error
-	if s.redis, err = splitAddresses(s.redis); err != nil {
-		return cli.Misconfigured("--redis: %w", err)
-	}
 	redis := len(s.redis) > 0
-	s.dataGiven = given("data")
-	check(!redis || !s.dataGiven, "use --data or --redis, not both")
 	check(redis || !given("redis-prefix"), "--redis-prefix needs --redis")
 	check(redis || s.redisCA == "", "--redis-ca needs --redis")
 	check(redis || s.redisCert == "", "--redis-cert needs --redis")
@@ -156,6 +155,13 @@ func (s *serveOptions) validate(given func(flag string) bool) error {
 	check(redis || !s.failoverRisk, "--accept-failover-risk needs --redis")
 	check(redis || s.advertise == "", "--advertise needs --redis: servers find each other there")
 	check(!s.insecure || s.tokens == "", "use --tokens or --insecure, not both")
+	emptyTokens := cli.IsEmptyFlag(flags, "tokens") || cli.IsEmptyVariable(flags, "tokens")
+	check(!emptyTokens || s.insecure, "--tokens or PERMITD_TOKENS is empty: name the file, or leave the setting out")
+	// An empty --listen would mean all addresses of the machine.
+	errs = append(errs, cli.RefuseEmptyFlags(flags, "listen", "tls-cert", "tls-key"))
+	if len(s.hosts) == 0 && (s.insecure || s.tokens != "") { // Such a server accepts every name without a list.
+		errs = append(errs, cli.RefuseEmptyFlags(flags, "allow-host"))
+	}
 	check((s.tlsCert == "") == (s.tlsKey == ""), "--tls-cert and --tls-key must be used together")
 	check(s.logFormat == "text" || s.logFormat == "json", "--log-format must be text or json, not %q", s.logFormat)
 	check(s.declare != "" || !s.declareLower, "--declare-lower needs --declare")
@@ -165,6 +171,7 @@ func (s *serveOptions) validate(given func(flag string) bool) error {
 			"--allow-host %q: give a plain name, without a port", host)
 	}
 	errs = append(errs, s.from.validate(given, &s.storeOptions))
+	errs = append(errs, s.validateTLS(flags, s.from.redis))
 	if err := errors.Join(errs...); err != nil {
 		return cli.ExitWith(cli.ExitConfiguration, err)
 	}

@@ -52,6 +52,9 @@ func NewMove() *cobra.Command {
 			if err := o.checkDestination(o.warn); err != nil {
 				return err
 			}
+			if err := o.from.validateOffline(cmd.Flags(), o.toRedis); err != nil {
+				return err
+			}
 			done, err := o.move(cmd.Context())
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), done)

@@ -76,6 +76,9 @@ func NewRestore() *cobra.Command {
 			"  permitd restore permitd.backup --data /data/permitd-data              # in the image",
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := s.validateOffline(cmd.Flags(), nil); err != nil {
+				return err
+			}
 			cfg := quorum.RestoreConfig{
 				Salvage: len(args) == 0,
 				Wait:    engine.RestoreWait,

@@ -44,7 +44,7 @@ func New(version string) *cobra.Command {
 			"  permitd serve --redis r1:6379,r2:6379,r3:6379 --listen :7707 --tokens tokens.yaml",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := cmp.Or(cli.CheckEnvironment(cmd.Root()), s.validate(cmd.Flags().Changed)); err != nil {
+			if err := cmp.Or(cli.CheckEnvironment(cmd.Root()), s.validate(cmd.Flags())); err != nil {
 				return err
 			}
 			s.advertise = s.advertiseWithoutScheme()

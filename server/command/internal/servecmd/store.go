@@ -1,13 +1,17 @@
 package servecmd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/localnode"
@@ -44,23 +48,71 @@ func (s *storeOptions) addStoreFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.redisKey, "redis-key", "", "as for permitd serve")
 	flags.BoolVar(&s.durable, "durable-nodes", false, "as for permitd serve")
 	cli.BindEnvironment(flags)
-	cmd.PreRunE = func(_ *cobra.Command, args []string) (err error) {
-		if s.redis, err = splitAddresses(s.redis); err != nil {
-			return cli.Misconfigured("--redis: %w", err)
-		}
-		if len(s.redis) > 0 && flags.Changed("data") {
-			return cli.Misconfigured("use --data or --redis, not both")
+	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
+		if err := cmp.Or(cli.CheckEnvironment(cmd.Root()), s.validateStore(flags)); err != nil {
+			return cli.ExitWith(cli.ExitConfiguration, err)
 		}
 		if s.data == inMemory {
 			return cli.Misconfigured("--data %s stores nothing", inMemory)
 		}
-		s.dataGiven = flags.Changed("data")
 		check := storeCheck{warn: cli.WarnerOf(cmd)}
 		if len(args) > 0 {
 			check.source, _ = os.Stat(args[0]) // The command reports a missing file.
 		}
 		return s.checkDataDirectory(check)
 	}
+}
+
+// validateStore refuses the flags with which serve, move or restore would use another store than was meant. It also
+// splits --redis.
+func (s *storeOptions) validateStore(flags *pflag.FlagSet) (err error) {
+	s.dataGiven = flags.Changed("data")
+	emptyRedis := cli.IsEmptyFlag(flags, "redis") || cli.IsEmptyVariable(flags, "redis")
+	if s.redis, err = splitAddresses(s.redis); err != nil {
+		return fmt.Errorf("--redis: %w", err)
+	}
+	switch {
+	case len(s.redis) > 0 && s.dataGiven:
+		return errors.New("use --data or --redis, not both")
+	case emptyRedis && !s.dataGiven:
+		return errors.New("--redis or PERMITD_REDIS is empty: name the nodes, or choose the embedded store with --data")
+	}
+	return cli.RefuseEmptyFlags(flags, "data", "redis-prefix", "to-redis-prefix")
+}
+
+// tlsScheme matches the address of a Redis node that is reached over TLS.
+var tlsScheme = regexp.MustCompile(`(?i)^(rediss|valkeys)(\+\w+)?://`)
+
+// validateTLS refuses certificates that no node would use, and an empty --redis-ca in place of a private CA. others has
+// the nodes at the other end of a move.
+func (s *storeOptions) validateTLS(flags *pflag.FlagSet, others []string) error {
+	nodes := slices.Concat(s.redis, others)
+	if slices.ContainsFunc(nodes, tlsScheme.MatchString) {
+		return cli.RefuseEmptyFlags(flags, "redis-ca")
+	}
+	const notEncrypted = "%s needs a node that begins with rediss://, or the traffic to Redis is not encrypted"
+	switch {
+	case len(nodes) > 0 && s.redisCA != "":
+		return fmt.Errorf(notEncrypted, "--redis-ca")
+	case len(nodes) > 0 && s.redisCert+s.redisKey != "":
+		return fmt.Errorf(notEncrypted, "--redis-cert")
+	}
+	return nil
+}
+
+// validateOffline has the checks of move and restore that need the other end of a move, whose nodes are others. A setting
+// for Redis without any node shows that --redis was forgotten, unless --data chooses the embedded store.
+func (s *storeOptions) validateOffline(flags *pflag.FlagSet, others []string) error {
+	usesDefaultStore := len(s.redis)+len(others) == 0 && !s.dataGiven
+	for _, name := range []string{"redis-prefix", "redis-ca", "redis-cert", "redis-key"} {
+		if usesDefaultStore && flags.Changed(name) {
+			return cli.Misconfigured("--%s needs --redis; choose the embedded store with --data", name)
+		}
+	}
+	if err := s.validateTLS(flags, others); err != nil {
+		return cli.Misconfigured("%w", err)
+	}
+	return nil
 }
 
 // openStore returns the Redis nodes at addrs or, without any, the embedded store in dir. Pass the result to closeStore.
