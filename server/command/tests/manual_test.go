@@ -79,14 +79,14 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	}
 	scrape, err := io.ReadAll(answer.Body)
 	_ = answer.Body.Close()
-	metrics := regexp.MustCompile(`(?m)^# HELP (permitd_\w+) (\w+)`).FindAllStringSubmatch(string(scrape), -1)
+	metrics := regexp.MustCompile(`(?m)^# HELP (permitd_\w+) `).FindAllStringSubmatch(string(scrape), -1)
 	if err != nil || len(metrics) == 0 {
 		t.Fatalf("got the error %v and this scrape, want permitd's metrics:\n%s", err, scrape)
 	}
 	page := readFile(t, manualDir+"metrics.md")
 	for _, m := range metrics {
-		name, firstWordOfHelp := m[1], m[2]
-		if firstWordOfHelp != "Deprecated" && !strings.Contains(page, "| `"+name+"` |") {
+		name := m[1]
+		if !strings.Contains(page, "| `"+name+"` |") {
 			t.Errorf("metrics.md lacks %s", name)
 		}
 	}
@@ -230,8 +230,6 @@ func metricTables(t *testing.T) map[string]string {
 			help := m[3]
 			table := "metrics of servers"
 			switch {
-			case strings.HasPrefix(help, "Deprecated"):
-				continue
 			case m[1] == "gaugeOf(":
 				name, table = "semaphore_"+name, "metrics of semaphores"
 			case m[4] != "":
@@ -250,14 +248,12 @@ func metricTables(t *testing.T) map[string]string {
 	return tables
 }
 
-// endpointTable lists the calls of the OpenAPI document, grouped by tag and without the deprecated ones. Calls
-// with the same summary share a row.
+// endpointTable lists the calls of the OpenAPI document, grouped by tag. Calls with the same summary share a row.
 func endpointTable(t *testing.T) string {
 	var document struct {
 		Paths map[string]map[string]struct {
-			Summary    string
-			Tags       []string
-			Deprecated bool
+			Summary string
+			Tags    []string
 		}
 	}
 	testenv.NoError(t, json.Unmarshal(openapi.Document, &document))
@@ -266,7 +262,7 @@ func endpointTable(t *testing.T) string {
 	for _, path := range slices.Sorted(maps.Keys(document.Paths)) {
 		for _, method := range []string{"GET", "POST", "PUT", "PATCH", "DELETE"} {
 			call, found := document.Paths[path][strings.ToLower(method)]
-			if !found || call.Deprecated {
+			if !found {
 				continue
 			}
 			if callsBySummary[call.Summary] == nil {
