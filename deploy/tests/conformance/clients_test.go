@@ -97,6 +97,8 @@ var commonScenarios = []scenario{
 
 	{"accept the same spellings of a URL", 0, acceptSpellings},
 	{"fail at once when a retry cannot help", native, failAtOnce},
+	{"ask nothing of a server that is too old", library, refuseOldServer},
+	{"use an upgraded server beside or after one that is too old", library, useUpgradedServer},
 	{"fail only the call that is too large", library, failOversizedCall},
 	{"take no odd input for an outage", library, surviveOddInput},
 	{"take no odd duration for an outage when answers are slow", library, surviveOddDurations},
