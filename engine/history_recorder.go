@@ -68,6 +68,10 @@ type leaseSpan struct {
 func (s *leaseSpan) entry(i int) HistoryEntry {
 	l := s.lease
 	p := &s.lease.Permits[i]
+	end := s.end
+	if s.outcome == semaphore.EndCorrected { // A correction must not add to a sum of hold times.
+		end = s.start
+	}
 	return HistoryEntry{
 		Semaphore: p.Semaphore,
 		ID:        l.ID,
@@ -82,7 +86,7 @@ func (s *leaseSpan) entry(i int) HistoryEntry {
 		Address:   l.Holder.Address,
 		Waited:    l.Waited,
 		Start:     s.start,
-		End:       s.end,
+		End:       end,
 		Outcome:   s.outcome,
 		Revoked:   l.Revoked,
 		Reason:    cmp.Or(s.reason, l.RevokeReason),

@@ -47,8 +47,8 @@ func (l *leader) load() error {
 	if l.values[quorum.KeyIncomplete] != "" { // A cold start or a restore may have lost committed changes.
 		l.state.EmptyBudgets()
 		l.cfg.Log.Warn("recent grants may be lost, so all budgets are emptied: rates refill by themselves, " +
-			"but quotas stay empty until their next window or a refill. A refill also forgets what was spent since, " +
-			"so first check with `permitd ls` and `permitd template ls` which quotas are still empty")
+			"but quotas stay empty until their next window or `permitd refill --all`, " +
+			"which keeps what they are known to have spent")
 		if l.cfg.Emptied != nil {
 			l.cfg.Emptied()
 		}

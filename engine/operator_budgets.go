@@ -34,6 +34,13 @@ func (e *Engine) RefillTemplate(
 	})
 }
 
+// RefillNewNames lets new budgets begin full again after a loss of data; see semaphore.State.RefillNewNames.
+func (e *Engine) RefillNewNames(ctx context.Context) (wasEmptied bool, err error) {
+	return runOnLeader(ctx, e, waitForCommit, func(l *leader, now time.Duration) (bool, error) {
+		return l.state.RefillNewNames(now), nil
+	})
+}
+
 // ShareBalances lists up to count balances of the shares of a semaphore; see semaphore.State.ShareBalances.
 func (e *Engine) ShareBalances(
 	ctx context.Context, name string, f semaphore.BalanceFilter, count int,

@@ -136,8 +136,8 @@ func TestDenialsAreCountedApartFromRefusals(t *testing.T) {
 	}
 }
 
-// A client misspells its cost, and later reports 50,000 tokens. The budget is charged its 1,000 tokens and as much
-// debt, so 48,000 stay uncharged.
+// A client names a wrong cost, and later reports 50,000 tokens. The budget is charged its 1,000 tokens and ten times
+// as much debt, so 39,000 stay uncharged.
 func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	t.Parallel()
 	var log testio.Buffer
@@ -145,16 +145,16 @@ func TestWhatIsNotChargedIsToldAndCounted(t *testing.T) {
 	s.ExpectStatus(201, "PUT", db, `{"share_by":"tenant","budgets":{"tokens":{"rate":"1/24h","burst":1000}}}`)
 
 	var l api.Grant
-	assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", db+"/acquire", "cost.token=5000&attr.tenant=acme"), &l)
-	assert.Contains(t, fmt.Sprint(l.Warnings), `[cost "token" is ignored: the budgets of db count tokens]`)
+	assert.MustUnmarshal(t, s.ExpectStatus(200, "POST", db+"/acquire", "cost.words=5000&attr.tenant=acme"), &l)
+	assert.Contains(t, fmt.Sprint(l.Warnings), `[cost "words" is ignored: the budgets of db count tokens]`)
 
 	released := s.ExpectStatus(200, "POST", db+"/release", "used.tokens=50000&used.bytes=1&backoff=1h&lease="+l.Lease)
 	assert.Contains(t, released, `used \"bytes\" is ignored`, "backoff is cut to 1m0s, the backoff_max of db")
 
 	assert.Contains(t, s.ExpectStatus(200, "GET", "/metrics", ""),
 		`permitd_cost_total{budget="tokens",semaphore="db"} 50000`,
-		`permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 48000`)
-	assert.Contains(t, log.String(), "cost was not charged", "share=acme", "tokens:48000")
+		`permitd_cost_uncharged_total{budget="tokens",semaphore="db"} 39000`)
+	assert.Contains(t, log.String(), "cost was not charged", "share=acme", "tokens:39000")
 	s.Metrics().Track(nil)
 	assert.Contains(t, s.ExpectStatus(200, "GET", "/v1/history?semaphore=db", ""), `"cost":{"tokens":[`,
 		`"share_cost":{"acme":{"tokens":50000}}`)

@@ -40,32 +40,38 @@ func storedShareName(share string) string {
 func (s *State) rulesOfKey(key string) budget.Rules {
 	name, share, isShare := strings.Cut(key, shareSeparator)
 	d := &Definition{}
-	lossDate := int64(0)
+	var lossDate, unpaidFence int64
 	if sem, ok := s.semaphores.Get(name); ok {
 		d = &sem.def
 		lossDate = sem.dataLossUnix
+		unpaidFence = sem.unpaidFence
 	} else if t := s.templates.match(name); t != nil {
 		d = &t.Definition
 		lossDate = t.Lost
 	}
 	if isShare {
-		return s.rules(d.BudgetsOf(share), lossDate)
+		return s.rules(d.BudgetsOf(share), lossDate, unpaidFence)
 	}
-	return s.rules(d.LimitsOrNone().Budgets, lossDate)
+	return s.rules(d.LimitsOrNone().Budgets, lossDate, unpaidFence)
+}
+
+// rulesAt returns the rules of a balance of sem or of one of its shares, which has these budgets.
+func (s *State) rulesAt(sem *semaphore, budgets map[string]Budget) budget.Rules {
+	return s.rules(budgets, sem.dataLossUnix, sem.unpaidFence)
 }
 
 // rules returns the budgets together with the loss of data that has emptied them, if any. lossDate is the Unix time of
 // that loss, as the semaphore or template has it. It is 0 if there was none, and after an operator's refill.
-func (s *State) rules(budgets map[string]Budget, lossDate int64) budget.Rules {
+func (s *State) rules(budgets map[string]Budget, lossDate, unpaidFence int64) budget.Rules {
 	if lossDate == 0 {
-		return budget.Rules{Budgets: budgets}
+		return budget.Rules{Budgets: budgets, Unpaid: unpaidFence}
 	}
-	return budget.Rules{Budgets: budgets, Loss: budget.Loss{At: s.ledger.Emptied, Date: lossDate}}
+	return budget.Rules{Budgets: budgets, Unpaid: unpaidFence, Loss: budget.Loss{At: s.ledger.Emptied, Date: lossDate}}
 }
 
 // defineBudgets applies the definition of a semaphore to its own balance.
 func (s *State) defineBudgets(sem *semaphore) {
-	rules := s.rules(sem.def.LimitsOrNone().Budgets, sem.dataLossUnix)
+	rules := s.rulesAt(sem, sem.def.LimitsOrNone().Budgets)
 	rules.KeepsDebt = sem.definedByCallers() // Otherwise a caller could shed a debt by naming a smaller burst.
 	s.ledger.Define(&sem.budgets, rules, sem.def.BackoffMax())
 }
@@ -79,7 +85,7 @@ func (s *State) shareBalance(sem *semaphore, share string) *budget.Balance {
 	if len(budgets) == 0 {
 		return &noBalance
 	}
-	return s.ledger.Open(shareKey(sem.name, share), s.rules(budgets, sem.dataLossUnix))
+	return s.ledger.Open(shareKey(sem.name, share), s.rulesAt(sem, budgets))
 }
 
 // charge takes the cost of r, which is being granted, from one of its balances, and adds it to p.Cost.

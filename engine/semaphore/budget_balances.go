@@ -78,7 +78,7 @@ func (s *State) ShareBalances(
 		// A cursor must not be empty, so the share "" gets "\x01", which sorts before all other names.
 		entry := ShareBalance{Cursor: max(share, "\x01")}
 		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator) // A second separator marks a hash.
-		rules := s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix)
+		rules := s.rulesAt(sem, sem.def.BudgetsOf(share))
 		add(entry, s.ledger.Open(key, rules))
 	}
 	return list, nil
@@ -173,5 +173,5 @@ func (s *State) listedShareKey(semaphore string, d *Definition, share string) st
 // listedShareBalance returns the balance of a share that an operator has named. See listedShareKey.
 func (s *State) listedShareBalance(sem *semaphore, share string) *budget.Balance {
 	key := s.listedShareKey(sem.name, &sem.def, share)
-	return s.ledger.Open(key, s.rules(sem.def.BudgetsOf(share), sem.dataLossUnix))
+	return s.ledger.Open(key, s.rulesAt(sem, sem.def.BudgetsOf(share)))
 }

@@ -10,7 +10,8 @@ import (
 )
 
 // When the nodes lose data, nobody knows how much of a budget was spent. So EmptyBudgets assumes that all of it was,
-// and an operator who knows better fills the budgets with Refill. To add only an amount, see budget_topup.go.
+// and an operator who knows better fills the budgets with Refill. A quota then keeps as spent what the surviving data
+// shows. To add only an amount, see budget_topup.go.
 //
 // Say each tenant has a quota of 1,000 a day, and data is lost at noon. A tenant without a stored balance may have
 // spent its quota too. So semaphores and templates keep the time of the loss, and a balance that is created later that
@@ -31,6 +32,18 @@ func (s *State) EmptyBudgets() {
 	})
 	s.markAllPending()
 	s.servePending()
+}
+
+// RefillNewNames ends the hour after EmptyBudgets in which the budgets of new names do not begin full. It changes no
+// balance, and reports whether that hour was still running.
+func (s *State) RefillNewNames(now time.Duration) (wasEmptied bool) {
+	s.Expire(now)
+	if s.recentLoss() == 0 {
+		return false
+	}
+	s.ledger.Emptied = 0
+	s.storeTopUpKeysAgain()
+	return true
 }
 
 // recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise it returns 0.
@@ -83,6 +96,23 @@ type Refill struct {
 	Common bool
 }
 
+// KeptSpent is what a refill has kept as spent, because the quotas are known to have spent it although data was lost.
+// Each map has the sum over all balances, by budget.
+type KeptSpent struct {
+	Common map[string]int64
+	Shares map[string]int64
+}
+
+// refilling is a Refill that is being carried out.
+type refilling struct {
+	Refill
+	kept KeptSpent
+}
+
+func (f Refill) begin() refilling {
+	return refilling{f, KeptSpent{Common: map[string]int64{}, Shares: map[string]int64{}}}
+}
+
 // check returns ErrInvalid if f would fill nothing of a semaphore or template.
 func (f Refill) check(name string, d *Definition) error {
 	budgets := d.AllBudgets
@@ -131,8 +161,9 @@ func (f Refill) endsLoss(d *Definition) bool {
 	return f.Share == "" && (hasQuota || coversAll)
 }
 
-// Refill fills the budgets of a semaphore that f selects, and cancels their debt. It does not end a backoff. If a wrong
-// clock has moved the windows of quotas into the future, Refill moves them back, for all semaphores.
+// Refill fills the budgets of a semaphore that f selects, and cancels their debt. It does not end a backoff. After a
+// loss of data, it sets KeptSpent in the result. If a wrong clock has moved the windows of quotas into the future,
+// Refill moves them back, for all semaphores.
 //
 // Errors are ErrUnknownSemaphore, ErrInvalid if there is no such budget, and ErrTooMany if the semaphore has to be
 // created from its template and there is no room.
@@ -146,9 +177,12 @@ func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, err
 		return Semaphore{}, err
 	}
 	s.rewindCalendar()
-	s.refill(sem, f)
+	run := f.begin()
+	s.refill(sem, run)
 	s.servePending()
-	return s.describeInDetail(sem), nil
+	filled := s.describeInDetail(sem)
+	filled.KeptSpent = &run.kept
+	return filled, nil
 }
 
 // RefillTemplate is Refill for all semaphores of a template. Errors are ErrUnknownTemplate and ErrInvalid.
@@ -163,57 +197,63 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 		s.setTemplateLoss(s.templates.list[i], 0)
 	}
 	s.rewindCalendar()
+	run := f.begin()
 	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
 		s.applyTemplates(sem)
 		if sem.template == pattern {
-			s.refill(sem, f)
+			s.refill(sem, run)
 		}
 		return true
 	})
 	// The ledger also has the balances of idle semaphores that are no longer in memory, and of their shares.
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for name := s.nextInLedger(prefix, ""); name != ""; name = s.nextInLedger(prefix, name) {
-		if s.TemplateOf(name) == pattern {
-			s.refillInLedger(name, &t.Definition, f)
+		if _, loaded := s.semaphores.Get(name); !loaded && s.TemplateOf(name) == pattern {
+			s.refillInLedger(name, &t.Definition, run)
 		}
 	}
-	return s.Template(pattern)
+	t, err = s.Template(pattern)
+	t.KeptSpent = &run.kept
+	return t, err
 }
 
-// refillInLedger fills those balances of a semaphore that f selects and the ledger has.
-func (s *State) refillInLedger(name string, d *Definition, f Refill) {
-	key := name
+// refillInLedger fills the balances that f selects of a semaphore that is not in memory, and so has no leases.
+func (s *State) refillInLedger(name string, d *Definition, f refilling) {
+	const noFence = 0
+	key, kept := name, f.kept.Common
 	if f.Share != "" {
-		key = s.listedShareKey(name, d, f.Share)
+		key, kept = s.listedShareKey(name, d, f.Share), f.kept.Shares
 	}
 	if b := s.ledger.Find(key); b != nil {
-		b.Fill(f.Budget)
+		b.Fill(f.Budget, noFence, kept)
 	}
 	if f.Share == "" && !f.Common {
-		s.refillAllShares(name, f)
+		s.refillAllShares(name, noFence, f)
 	}
 }
 
-func (s *State) refillAllShares(name string, f Refill) {
+func (s *State) refillAllShares(name string, lastFence int64, f refilling) {
 	for _, b := range s.ledger.Range(shareKey(name, ""), "") {
-		b.Fill(f.Budget)
+		b.Fill(f.Budget, lastFence, f.kept.Shares)
 	}
 }
 
-func (s *State) refill(sem *semaphore, f Refill) {
+func (s *State) refill(sem *semaphore, f refilling) {
 	if f.endsLoss(&sem.def) {
-		sem.dataLossUnix = 0 // sem.budgets.Fill below marks this field's record as dirty.
+		sem.dataLossUnix = 0
 	}
+	s.noteNewBudgets(sem) // The ledger drops a balance that is full, and the next grant creates its buckets again.
+	s.markUsageDirty(sem)
 	switch {
 	case f.Common:
-		sem.budgets.Fill(f.Budget)
+		sem.budgets.Fill(f.Budget, sem.unpaidFence, f.kept.Common)
 	case f.Share == "":
-		sem.budgets.Fill(f.Budget)
-		s.refillAllShares(sem.name, f)
+		sem.budgets.Fill(f.Budget, sem.unpaidFence, f.kept.Common)
+		s.refillAllShares(sem.name, sem.unpaidFence, f)
 		s.updateShareCandidates(sem)
 	default:
 		key := s.listedShareKey(sem.name, &sem.def, f.Share)
-		s.listedShareBalance(sem, f.Share).Fill(f.Budget)
+		s.listedShareBalance(sem, f.Share).Fill(f.Budget, sem.unpaidFence, f.kept.Shares)
 		s.updateOwnerCandidate(sem, key)
 	}
 	s.balanceChanged(sem)

@@ -73,6 +73,15 @@ func (s *State) addTopUpKey(hash string) {
 	s.trimTopUpKeys()
 }
 
+// storeTopUpKeysAgain must follow a change of the ledger's Emptied that keeps the keys. Otherwise Load would drop them.
+func (s *State) storeTopUpKeysAgain() {
+	for i := range s.topUpKeys.list {
+		key := &s.topUpKeys.list[i]
+		key.Emptied = s.ledger.Emptied
+		s.changes.set(topUpKeyPrefix+key.hash, s.encoder.Encode(key))
+	}
+}
+
 // trimTopUpKeys drops the keys that are too old or too many, sets the alarm for the next expiry, and updates the count
 // of memory.
 func (s *State) trimTopUpKeys() {

@@ -5,19 +5,21 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/definition"
 )
 
 // A caller often learns its real cost only afterwards. So it pays an estimate at the grant, and reports its usage with
 // the release. This file corrects the budgets by that report, and tells callers and metrics what was spent.
+//
+// Invariant: what a holder uses beyond its estimate is owed, up to the largest debt, and the rest is reported as
+// Spending.Uncharged. A refund goes only to a bucket that paid the estimate, and has not been filled since.
 
 // Usage is what a holder reports with its release. The zero value reports nothing.
 type Usage struct {
-	// Used is the real cost by budget, 0 to AmountMax. Budgets that were not charged are ignored.
+	// Used is the real cost by budget, 0 to AmountMax. Budgets that were not charged are ignored, and a misspelt name
+	// is corrected.
 	Used map[string]int64 `json:"used,omitempty"`
 	// Backoff asks that nothing be granted for this duration. It is cut to each semaphore's BackoffMax.
 	Backoff time.Duration `json:"backoff,omitempty"`
@@ -66,9 +68,10 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 	if u.empty() && !refund {
 		return
 	}
+	u.Used = withMeantNames(r.semaphores, u.Used)
 	permits := slices.Clone(r.lease.Permits)
 	for i, sem := range r.semaphores {
-		s.correctCost(sem, r.lease, r.grantDate, &permits[i], u, refund)
+		s.correctCost(sem, r.lease, r.grant(), &permits[i], u, refund)
 	}
 	s.unscheduleAndClone(r).Permits = permits
 	r.usageReported = true
@@ -78,11 +81,11 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 func (s *State) refund(r *request) { s.settleUsage(r, Usage{}, true /* refund */) }
 
 // correctCost applies u or a refund to the budgets of one semaphore of the lease l, and replaces p.Cost and p.Unpaid.
-// date is the Unix time of the grant, which identifies the window of a quota that paid.
-func (s *State) correctCost(sem *semaphore, l *Lease, date int64, p *Permits, u Usage, refund bool) {
+func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits, u Usage, refund bool) {
 	c := budget.Correction{
+		Grant:     g,
 		User:      l.Holder.Principal,
-		Date:      date,
+		Guest:     l.Holder.Guest,
 		Charged:   p.Cost,
 		Used:      u.Used,
 		Refund:    refund,
@@ -97,6 +100,29 @@ func (s *State) correctCost(sem *semaphore, l *Lease, date int64, p *Permits, u 
 	s.correctShare(sem, l, p, c.Charged)
 	s.updateReservations(sem) // After a refund, the first waiter must reserve before any other queue is served.
 	s.markPending(sem)
+}
+
+// grant returns what tells a bucket whether it has paid for the lease of r.
+func (r *request) grant() budget.Grant { return budget.Grant{Fence: r.lease.Fence, Date: r.grantDate} }
+
+// noteNewBudgets keeps the leases that sem has granted so far from getting a refund of the buckets that are created
+// from now on. Call it before budgets are added or filled. Permits.Cost cannot tell who has paid, since it has one entry
+// for all budgets of a name: the common one, a share's, and one that replaces either.
+func (s *State) noteNewBudgets(sem *semaphore) {
+	sem.unpaidFence = 0 // If no lease can report any more, the records need no fence.
+	if sem.holders.Len() > 0 || len(s.ended) > 0 {
+		sem.unpaidFence = s.fence
+	}
+}
+
+// hasSameBalances reports whether two definitions give the same owners budgets of the same names.
+func hasSameBalances(a, b *Definition) bool {
+	sameNames := func(a, b map[string]Budget) bool {
+		return maps.EqualFunc(a, b, func(Budget, Budget) bool { return true })
+	}
+	la, lb := a.LimitsOrNone(), b.LimitsOrNone()
+	return a.ShareBy == b.ShareBy && sameNames(la.Budgets, lb.Budgets) &&
+		maps.EqualFunc(la.ShareBudgets, lb.ShareBudgets, sameNames)
 }
 
 // mayReportLate reports whether the holder of r, whose lease ends now, may still be working and report usage later that
@@ -132,22 +158,47 @@ func (s *State) releaseEnded(r *request, u Usage) (Released, error) {
 
 // settleLateUsage is settleUsage for a lease that has ended.
 func (s *State) settleLateUsage(r *request, u Usage) {
-	l := r.lease
+	l, grant, grantedBy := r.lease, r.grant(), r.semaphores
 	r.awaitsUsage = false
 	s.trimEnded(r)
-	for _, p := range l.Permits {
+	u.Used = withMeantNames(grantedBy, u.Used)
+	for i, p := range l.Permits {
 		sem, err := s.findOrCreate(p.Semaphore, l.Holder.Principal)
 		if err != nil {
 			continue // The semaphore was deleted.
 		}
-		counted := p.realCost()
-		more := map[string]int64{}
-		s.correctCost(sem, l, r.grantDate, &p, u, false /* refund */)
-		for name, n := range p.realCost() {
-			more[name] = max(0, n-counted[name])
+		paid := grant
+		if sem != grantedBy[i] { // The semaphore was made again, so its budgets may not be those that paid.
+			paid.Fence = 0
 		}
-		s.reportSpending(l, &p, more, nil /* uncharged */)
+		counted := p.realCost()
+		s.correctCost(sem, l, paid, &p, u, false /* refund */)
+		s.reportLateCost(l, &p, counted)
 	}
+}
+
+// reportLateCost tells the metrics and the history how the cost of p differs from counted, which they got at the end of
+// the lease l.
+func (s *State) reportLateCost(l *Lease, p *Permits, counted map[string]int64) {
+	more, difference := map[string]int64{}, map[string]int64{}
+	for name, n := range p.realCost() {
+		more[name] = max(0, n-counted[name])
+		if n != counted[name] {
+			difference[name] = n - counted[name]
+		}
+	}
+	s.reportSpending(l, p, more, nil /* uncharged */)
+	if len(difference) == 0 {
+		return
+	}
+	correction := Permits{Semaphore: p.Semaphore, Share: p.Share, Cost: difference}
+	if p.Unpaid != nil {
+		correction.Cost, correction.Unpaid = nil, difference
+	}
+	s.emit(Event{Ended: &Ended{Why: EndCorrected, Lease: &Lease{
+		ID: l.ID, Fence: l.Fence, Holder: l.Holder, Granted: l.Granted, OverLimit: l.OverLimit,
+		Permits: []Permits{correction},
+	}}})
 }
 
 // Report is what an answer contains about budgets. It is nil if there is nothing to report.
@@ -245,56 +296,6 @@ func (sem *semaphore) label() string {
 		return "a semaphore with a caller's rate"
 	}
 	return cmp.Or(sem.template, sem.name)
-}
-
-// unknownCosts returns a warning for each name that no budget of the semaphores counts.
-func unknownCosts(field string, semaphores []*semaphore, cost map[string]int64) (warnings []string) {
-	var unknown []string
-	for name := range cost {
-		if !slices.ContainsFunc(semaphores, func(sem *semaphore) bool { return slices.Contains(sem.costs(), name) }) {
-			unknown = append(unknown, name)
-		}
-	}
-	if unknown == nil {
-		return nil
-	}
-	slices.Sort(unknown)
-	reason := knownCosts(semaphores)
-	if len(semaphores) == 1 && semaphores[0].hasCallersRate() {
-		reason += semaphores[0].declarationAdvice(unknown, cost)
-	}
-	for _, name := range unknown {
-		warnings = append(warnings, fmt.Sprintf("%s %q is ignored: %s", field, name, reason))
-	}
-	return warnings
-}
-
-// costs returns the names of the costs that the budgets of a semaphore and of its shares count.
-func (sem *semaphore) costs() []string {
-	if sem.shared != nil {
-		return sem.shared.Costs
-	}
-	if sem.ownCosts == nil {
-		sem.ownCosts = definition.CostsOf(&sem.def)
-	}
-	return sem.ownCosts
-}
-
-// knownCosts returns the part of a warning that lists the costs which the semaphores count.
-func knownCosts(semaphores []*semaphore) string {
-	var labels []string
-	known := map[string]bool{}
-	for _, sem := range semaphores {
-		labels = append(labels, sem.label())
-		for _, cost := range sem.costs() {
-			known[cost] = true
-		}
-	}
-	if len(known) == 0 {
-		return "there are no budgets in " + strings.Join(labels, ", ")
-	}
-	costs := slices.Sorted(maps.Keys(known))
-	return fmt.Sprintf("the budgets of %s count %s", strings.Join(labels, ", "), strings.Join(costs, ", "))
 }
 
 // throttling names the budget that last caused a refusal, and says until when Status.Throttled shows it.

@@ -120,6 +120,9 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	s.countCreated(sem)
 	s.unlistIdle(sem) // The alarm below lists sem again if callers still define it.
 	sem.pool.Define(d.LimitsOrNone().Slots, d.LimitsOrNone().DisabledSlots)
+	if !hasSameBalances(&old, &d) {
+		s.noteNewBudgets(sem)
+	}
 	s.defineBudgets(sem)
 	if regroup {
 		s.recountShares(sem, d.ShareBy != old.ShareBy)

@@ -270,19 +270,19 @@ func TestARateCountsTowardsTheMemoryOfItsRequest(t *testing.T) {
 	}
 }
 
-// A debt of 500 is more than a burst of 100 allows. TestASmallerBurstForgivesNoDebt has the case of a caller.
+// A debt of 5,000 is more than 100 a day allow. TestASmallerBurstForgivesNoDebt has the case of a caller.
 func TestAnOperatorsSmallerBurstForgivesTheExcessDebt(t *testing.T) {
 	for name, defined := range map[string]string{"api": "api", "t/1": "t/*"} {
 		w := newWorkload(t)
 		w.define(defined, definitionWithRate(perDay(1000)))
 		lease := w.consumeAt(name, "anna", 0, asLease).Granted
-		w.release(lease, Usage{Used: map[string]int64{rateBudget: 1500}})
+		w.release(lease, Usage{Used: map[string]int64{rateBudget: 6000}})
 
 		w.define(defined, definitionWithRate(perDay(100)))
 		w.run(time.Second)
 
-		if got := w.consumeAt(name, "anna", 0).Refused.Report.Budgets[0].Balance; got != -100 {
-			t.Errorf("%s: got the balance %d, want -100", defined, got)
+		if got := w.consumeAt(name, "anna", 0).Refused.Report.Budgets[0].Balance; got != -1000 {
+			t.Errorf("%s: got the balance %d, want -1000", defined, got)
 		}
 	}
 }

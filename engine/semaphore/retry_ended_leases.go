@@ -20,6 +20,9 @@ const (
 	EndDeleted = "deleted"
 	// EndMoved means that the lease goes on at another connection.
 	EndMoved = "moved"
+	// EndCorrected follows another end, if a late report has changed the cost. The lease in that event has one Permits
+	// without slots, whose cost is the difference and may be negative.
+	EndCorrected = "corrected"
 	// endConsumed means that the lease ended with its grant. It occurs only in records.
 	endConsumed = "consumed"
 	// endSuperseded means that a newer request of the group came before the grant. It occurs only in records.

@@ -45,7 +45,7 @@ func (s *State) shouldStepAside(sem *semaphore, r *request) bool {
 // refundable estimates how many tokens b would get back if all holders of sem reported that they had used none.
 func (s *State) refundable(sem *semaphore, b budget.Bucket) (tokens float64) {
 	sample(sem.holders.Len(), func(i int, scale float64) {
-		if _, r, _ := sem.holders.GetAt(i); r.state == stateHeld && b.TakesRefund(s.now, r.grantDate) {
+		if _, r, _ := sem.holders.GetAt(i); r.state == stateHeld && b.TakesRefund(s.now, r.grant()) {
 			tokens += scale * float64(r.permits(sem).Cost[b.Name()])
 		}
 	})

@@ -29,6 +29,10 @@ type account struct {
 	// topUps is the amount by which top-ups have raised a quota above its capacity, until its present window ends.
 	topUps bounds[float64]
 	book   *book
+
+	// payers has the leases that the account has paid for since it was created or filled. Only those get a refund. A
+	// lease is false if it may or may not get one.
+	payers map[*modelRequest]bool
 }
 
 // accountName is a budget of a tenant, or with the tenant "" one of the semaphore.
@@ -52,6 +56,8 @@ type book struct {
 	// toppedUp is the sum of all positive top-ups of this semaphore's quotas. No account's topUps can exceed it, so
 	// markUnknown uses it as the upper bound.
 	toppedUp float64
+
+	lostData bool // A loss of data has emptied the budgets, so a refill may keep what a quota has spent.
 }
 
 var (
@@ -60,11 +66,45 @@ var (
 )
 
 func (a *account) capacity() float64 { return float64(cmp.Or(a.Burst, a.Amount)) }
-func (a *account) debtMax() float64  { return cmp.Or(float64(a.DebtMax), a.capacity()) }
 func (a *account) mayBeFull() bool   { return a.balance.most >= a.capacity()-roundingError }
 func (a *account) window() int64     { return map[string]int64{"hour": 3600, "day": 24 * 3600}[a.Window] }
 func (a *account) isQuota() bool     { return a.Window != "" }
-func (a *account) fill()             { a.balance = a.full() }
+
+// debtMax returns the largest debt: by default a day's refill and at least ten times the capacity.
+func (a *account) debtMax() float64 {
+	period := cmp.Or(a.Per, time.Duration(a.window())*time.Second)
+	perDay := math.Floor(float64(a.Amount) * 24 * 3600 / period.Seconds())
+	return cmp.Or(float64(a.DebtMax), max(perDay, 10*a.capacity()))
+}
+
+// debtMaxOf returns the largest debt that the report of a holder can leave.
+func (a *account) debtMaxOf(h Holder) float64 {
+	if h.Guest {
+		return cmp.Or(float64(a.DebtMax), a.capacity())
+	}
+	return a.debtMax()
+}
+
+// fill enters an operator's refill. budget_quota_model_test.go checks exactly what a quota keeps after a loss of data.
+func (a *account) fill() {
+	full := a.full()
+	mayKeepSpent := a.book.lostData && a.isQuota()
+	if mayKeepSpent {
+		full.least = a.balance.least
+	}
+	if mayKeepSpent || a.mayBeFull() { // The refill may have given the running leases nothing back.
+		a.doubtPayers()
+	} else {
+		clear(a.payers)
+	}
+	a.balance = full
+}
+
+func (a *account) doubtPayers() {
+	for r := range a.payers {
+		a.payers[r] = false
+	}
+}
 
 // full returns the balance at which refills and refunds stop: the capacity, plus a quota's top-ups. A quota can hold
 // more, if an edit of its window has ended a top-up but kept the tokens (carryOver). That balance is then not cut.
@@ -87,9 +127,11 @@ func (a *account) markUnknown() {
 }
 
 // add adds least and most to the bounds of the balance, which stay between the largest debt and the full balance.
-func (a *account) add(least, most float64) {
+func (a *account) add(least, most float64) { a.addWithin(least, most, a.debtMax()) }
+
+func (a *account) addWithin(least, most, debtMax float64) {
 	changed := func(before, n, full float64) float64 {
-		floor := min(before, -a.debtMax()) // A debt that is larger already stays.
+		floor := min(before, -debtMax) // A debt that is larger already stays.
 		return max(floor, min(full, before+n))
 	}
 	full := a.full()
@@ -167,12 +209,13 @@ func (b *book) define(d Definition, date int64) {
 	accounts := map[accountName]*account{}
 	open := func(tenant string, budgets map[string]Budget) {
 		for budget, defined := range budgets {
-			name, a := accountName{tenant, budget}, &account{Budget: defined, book: b}
-			a.fill()
+			name, a := accountName{tenant, budget}, &account{Budget: defined, book: b, payers: map[*modelRequest]bool{}}
+			a.balance = exactly(a.capacity())
 			a.openWindow(date)
 			sameOwner := tenant == "" || d.ShareBy == b.ShareBy // Another ShareBy makes new shares.
 			if old := b.accounts[name]; old != nil && sameOwner {
 				a.carryOver(old)
+				a.payers = old.payers
 				if old.mayBeFull() && b.mayDrop(name) {
 					a.balance.most = max(a.balance.most, a.capacity())
 				}
@@ -190,6 +233,17 @@ func (b *book) define(d Definition, date int64) {
 	}
 	b.Definition, b.accounts = d, accounts
 	b.unsweptUntil = 0
+	b.doubtDroppablePayers()
+}
+
+// doubtDroppablePayers follows an edit or a refill. If the state has dropped a tenant's full balance, or drops it later,
+// it cannot tell any more whether that balance has paid for an older lease.
+func (b *book) doubtDroppablePayers() {
+	for name, a := range b.accounts {
+		if name.tenant != "" {
+			a.doubtPayers()
+		}
+	}
 }
 
 // mayDrop reports whether the state may drop a balance once it is full.
@@ -270,6 +324,7 @@ func (b *book) charge(r *modelRequest) map[string]int64 {
 	for name, cost := range b.costs(r) {
 		charged[name.budget] = cost
 		b.accounts[name].add(-float64(cost), -float64(cost))
+		b.accounts[name].payers[r] = true
 	}
 	b.mayHavePrepaid = b.mayHavePrepaid || r.mayBePrepaid()
 	return charged
@@ -295,9 +350,6 @@ func (b *book) blockedByBudget(r *modelRequest, ownOnly bool) (surely, maybe boo
 		if ownOnly && name.tenant == "" {
 			continue
 		}
-		if cost <= 0 && a.DebtMax <= 0 { // A request that costs nothing waits for a debt only if DebtMax is set.
-			continue
-		}
 		surely = surely || a.balance.most+roundingError < float64(cost)
 		maybe = maybe || a.balance.least < float64(cost)
 	}
@@ -317,10 +369,17 @@ func (b *book) correctCost(l *modelLease, charged, used map[string]int64, sure b
 			continue
 		}
 		refund := float64(paid - cost)
-		if sure {
-			a.add(refund, refund)
-		} else {
-			a.add(min(0, refund), max(0, refund))
+		surelyPaid, mayHavePaid := a.payers[l.request]
+		if l.wasTakenOver && !surelyPaid { // The lease's new fence hides its age.
+			mayHavePaid = true
+		}
+		debtMax := a.debtMaxOf(l.Holder)
+		switch {
+		case refund > 0 && !mayHavePaid:
+		case sure && (refund <= 0 || surelyPaid):
+			a.addWithin(refund, refund, debtMax)
+		default:
+			a.addWithin(min(0, refund), max(0, refund), debtMax)
 		}
 	}
 }

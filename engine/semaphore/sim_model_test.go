@@ -71,6 +71,8 @@ type modelLease struct {
 	takenOver bool // Another call has asked for it, and is not answered yet.
 	frozen    bool // Its poller has come back while it must not be collected.
 
+	wasTakenOver bool // It got a new fence after its grant.
+
 	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
 }
 
@@ -213,6 +215,8 @@ func (m *model) handle(e Event) {
 	case e.Granted != nil:
 		m.logStep("  %s is granted", e.ID)
 		m.checkGrant(m.dequeue(e.ID), *e.Granted)
+	case e.Ended != nil && e.Ended.Why == EndCorrected:
+		m.logStep("  the cost of %s is corrected", e.Ended.Lease.ID)
 	case e.Ended != nil && e.Ended.Why != EndMoved:
 		m.logStep("  %s is %s", e.Ended.Lease.ID, e.Ended.Why)
 		l := m.held[e.Ended.Lease.ID]
@@ -252,6 +256,7 @@ func (m *model) checkReplay(caller string, got *Lease) {
 	case !l.takenOver && got.Fence != l.Fence:
 		m.Fatalf("the repetition of %s got the fence %d, want %d as before", l.ID, got.Fence, l.Fence)
 	}
+	l.wasTakenOver = l.wasTakenOver || l.takenOver
 	l.takenOver = false
 	l.Fence = got.Fence
 	m.fence = max(m.fence, got.Fence)

@@ -73,7 +73,7 @@ func (g *generator) newRequest(tenant string, cost int64) *modelRequest {
 	g.passTime(1)
 	return &modelRequest{Acquire: Acquire{
 		ID: g.newID(), Wait: WaitMax, Arrival: g.now, Told: Never, Cost: tokens(cost),
-		Holder: Holder{Principal: tenant}, Attributes: map[string]string{"tenant": tenant},
+		Holder: Holder{Principal: tenant, Guest: tenant == "2"}, Attributes: map[string]string{"tenant": tenant},
 	}}
 }
 
@@ -299,7 +299,7 @@ func (g *generator) release() {
 	}
 	var u Usage
 	if g.random.oneIn(2) {
-		u.Used = tokens(pick[int64](g.random, 0, 2, 8, 12, 40))
+		u.Used = tokens(pick[int64](g.random, 0, 2, 8, 40, 900))
 		g.correctCost(l, u.Used, true /* sure */)
 	}
 	if g.random.oneIn(10) {
@@ -454,6 +454,7 @@ func (g *generator) refill() {
 				a.fill()
 			}
 		}
+		b.doubtDroppablePayers()
 	}
 }
 
@@ -553,7 +554,10 @@ func (g *generator) loseData() {
 	g.state.EmptyBudgets()
 	g.lostData = true
 	for _, b := range g.books {
+		b.lostData = true
 		for _, a := range b.accounts {
+			// What a quota has spent of its top-ups becomes a debt.
+			a.balance = bounds[float64]{a.balance.least - a.topUps.most, a.balance.most - a.topUps.least}
 			// A rate keeps the debt of its last use, even if refills have paid that off: the lost grants may have spent
 			// them.
 			a.balance = bounds[float64]{min(-a.debtMax(), a.balance.least), min(0, a.balance.most)}

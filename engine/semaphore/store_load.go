@@ -260,6 +260,7 @@ func (s *State) restoreUsage(name, value string) error {
 	}
 	sem.budgets.Restore(record.Record)
 	sem.dataLossUnix = record.Lost
+	sem.unpaidFence = record.Unpaid
 	if record.Waiters.Count > 0 {
 		sem.handover.missing = record.Waiters
 		sem.handover.until = s.now + ReturnMax

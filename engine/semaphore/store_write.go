@@ -80,6 +80,8 @@ type usageRecord struct {
 	Idle []int `json:"i,omitempty"`
 	// Lost is the Unix time of a loss of data that emptied the budgets, or 0.
 	Lost int64 `json:"l,omitempty"`
+	// Unpaid is semaphore.unpaidFence.
+	Unpaid int64 `json:"p,omitempty"`
 	// Waiters counts the waiters that the next leader must wait for (queue_failover.go).
 	Waiters longWaiters `json:"w,omitzero"`
 }
@@ -241,6 +243,7 @@ func (s *State) records() []Change {
 				Record:  sem.budgets.Record(),
 				Idle:    sem.pool.Idle,
 				Lost:    sem.dataLossUnix,
+				Unpaid:  sem.unpaidFence,
 				Waiters: s.longWaiters(sem),
 			})
 		}

@@ -44,8 +44,8 @@ type Budget struct {
 	Zone string `json:"zone,omitempty" yaml:"zone,omitempty"`
 	// Counts names the entry of Request.Cost that is charged to this budget. Default: the budget's own name.
 	Counts string `json:"counts,omitempty" yaml:"counts,omitempty"`
-	// DebtMax is the largest debt, which arises when work uses more than it paid for. If it is set, a debt this large
-	// also stops requests that cost 0. Default: one Burst or Quota.
+	// DebtMax is the largest debt, which arises when work uses more than it paid for. Default: a day's refill, and at
+	// least ten times Burst or Quota. For the leases of a signed token without the scope operate, it is Burst or Quota.
 	DebtMax int64 `json:"debt_max,omitempty" yaml:"debt_max,omitempty"`
 }
 
@@ -85,6 +85,14 @@ type Refill struct {
 	Common bool `json:"common,omitempty"`
 }
 
+// KeptSpent is what quotas are known to have spent although data was lost, and what a refill has not given back.
+type KeptSpent struct {
+	// Common has the amount for each common quota.
+	Common map[string]int64 `json:"common,omitempty"`
+	// Shares has the amount for each quota of tenants, summed over the tenants.
+	Shares map[string]int64 `json:"shares,omitempty"`
+}
+
 // Refill fills budgets of a semaphore and cancels their debt. If there is no such budget, the error is a *Problem of
 // the kind bad_request.
 func (c *Client) Refill(ctx context.Context, name string, which Refill) (Semaphore, error) {
@@ -94,6 +102,12 @@ func (c *Client) Refill(ctx context.Context, name string, which Refill) (Semapho
 // RefillTemplate is Refill for all semaphores of a template.
 func (c *Client) RefillTemplate(ctx context.Context, pattern string, which Refill) (Template, error) {
 	return doJSON[Template](ctx, c, http.MethodPost, resourcePath("templates", pattern, "/refill", nil), nil, which)
+}
+
+// RefillNewNames ends the hour after a loss of data in which the budgets of new names do not start full. It needs a
+// token for all semaphores.
+func (c *Client) RefillNewNames(ctx context.Context) error {
+	return c.do(ctx, http.MethodPost, "/v1/new-names/refill", nil, nil, nil)
 }
 
 // Obstacle says why a request waits.
@@ -157,6 +171,8 @@ type Template struct {
 	// Emptied says that a loss of data has emptied the quotas of the template's semaphores. RefillTemplate or the next
 	// period of a quota ends that.
 	Emptied bool `json:"emptied,omitempty"`
+	// KeptSpent is set only by RefillTemplate, after a loss of data. It has the sums over all semaphores.
+	KeptSpent *KeptSpent `json:"kept_spent,omitempty"`
 
 	// Observed is set with ObserveOnly, and covers all semaphores of the template.
 	Observed *Observation `json:"observed,omitempty"`

@@ -15,7 +15,9 @@ const path = (name, below) => at("semaphores", name, below)
  * @param {object} body
  */
 export function save({list = "semaphores", name, rev, below}, method, body) {
-  return api(method, at(list, name, below), body, rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}).catch(error => {
+  const condition = rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}
+  // With Permitd-Check, the server refuses a quota whose counts seems to be missing.
+  return api(method, at(list, name, below), body, {...condition, "Permitd-Check": "costs"}).catch(error => {
     if (error.kind !== "rev_mismatch") throw error
     throw new Error(rev ? `Somebody has changed or deleted ${name} meanwhile. Cancel, and start again.`
       : `${name} exists already. Choose another name, or cancel and edit it.`)
@@ -80,9 +82,10 @@ export function toggleSlot({name, rev, definition: {disabled_slots: disabled = [
 }
 
 /** @param {any} semaphore */
-export const refill = ({name, definition}) => ask({
+export const refill = ({name, definition, status}) => ask({
   title: `Refill ${name}?`,
   body: html`<p>The budgets are full at once, and their debt is cancelled. A provider's own quota is not: callers may exceed it.</p>
+    ${status.emptied && html`<p>Data was lost, so each quota keeps as spent what the surviving data shows.</p>`}
     <${Field} name="budget" label="Only the budget" hint="Empty: all of them" />
     ${definition.share_budgets && html`<${Field} name="share" label="Only of the tenant" hint="Empty: the common budgets, and those of all tenants" />`}`,
   verb: "Refill the budgets",

@@ -37,7 +37,7 @@ func payCosts(t *testing.T, a *actor) {
 		a.acquire("anna", "llm", r).failsAs(kind)
 	}
 
-	// A misspelt budget is no error, but the client logs a warning. The test cannot read a tab's log.
+	// An unknown cost beside the counted one is no error, but the client logs a warning. The test cannot read a tab's log.
 	a.acquire("anna", "llm", client.Request{Cost: map[string]int64{"tokens": 40, "tokns": 1}}).expect("granted")
 	if !strings.Contains(t.Name(), "a_tab") {
 		testenv.AwaitText(t, "tokns", a.logged)

@@ -39,6 +39,14 @@ type Rules struct {
 	Loss    Loss // Loss makes new buckets begin empty after a loss of data.
 	// KeepsDebt lets a bucket keep a debt that is larger than its new budget allows. Default: the excess is forgiven.
 	KeepsDebt bool
+	// Unpaid is a fence. A new bucket takes no refund for the grants up to it, which may be older than its budget.
+	Unpaid int64
+}
+
+// Grant identifies a charge, so that only the buckets that paid it take its refund.
+type Grant struct {
+	Fence int64 // Fence grows with each grant. With 0, no bucket takes a refund.
+	Date  int64 // Date is from Ledger.Date.
 }
 
 // Loss says when the stored balances were lost. The zero value means that they never were, or that it no longer
@@ -71,6 +79,7 @@ func (b *Balance) define(rules Rules) {
 			b.ledger.calendar.needed = true
 		}
 		next := r.newBucket(now, rules.Loss)
+		next.Unpaid = rules.Unpaid
 		if before := b.find(name); before != nil {
 			next = before.redefined(now, r, rules.KeepsDebt)
 		}
@@ -164,19 +173,20 @@ func (b *Balance) take(cost map[string]int64, late time.Duration, charged map[st
 		n := view.Cost(cost)
 		at := now
 		if late > 0 && view.RefillTime() < LateMax {
-			at = max(now-late, bkt.canPayAt(n))
+			at = max(now-late, bkt.availableAt(n))
 		}
 		charged[bkt.Name] = n
 		*bkt = bkt.refilled(at)
-		bkt.add(-n)
+		bkt.spend(n, AmountMax)
 	}
 	return charged
 }
 
 // Correction replaces the estimate of a grant with what its holder used.
 type Correction struct {
+	Grant
 	User    string
-	Date    int64            // Date is the date of the grant, from Ledger.Date.
+	Guest   bool             // Guest says that Used is not trusted, so that it leaves a smaller debt by default.
 	Charged map[string]int64 // Charged is what Charge returned, by budget.
 	// Used is keyed by the name of the cost. Without Refund, a cost that is missing stays as it was charged.
 	Used   map[string]int64
@@ -207,9 +217,13 @@ func (b *Balance) Correct(c *Correction, backoff time.Duration) {
 			continue
 		}
 		c.Cost[bkt.Name] = used
+		debtMax := bkt.rule.debtMax()
+		if c.Guest {
+			debtMax = bkt.rule.guestDebtMax()
+		}
 		uncharged := used - charged
-		if bkt.inCurrentWindow(c.Date) {
-			uncharged = bkt.add(charged - used)
+		if bkt.inCurrentWindow(c.Date) && (used > charged || bkt.paidFor(c.Grant)) {
+			uncharged = bkt.spend(used-charged, debtMax)
 		}
 		if uncharged > c.Uncharged[bkt.Name] {
 			c.Uncharged[bkt.Name] = uncharged
@@ -218,14 +232,21 @@ func (b *Balance) Correct(c *Correction, backoff time.Duration) {
 	b.markChanged(c.User)
 }
 
-// Fill fills the named bucket, or all buckets for "", and cancels their debt. A backoff goes on.
-func (b *Balance) Fill(name string) {
+// Fill fills the named bucket, or all buckets for "", and cancels their debt. A backoff goes on. The grants up to
+// lastFence get no refund afterwards.
+//
+// After a loss of data, a quota keeps what it is known to have spent. Fill adds those amounts to kept, by budget.
+func (b *Balance) Fill(name string, lastFence int64, kept map[string]int64) {
 	if b.key != "" {
 		b.applyRules(b.ledger.host.Rules(b.key))
 	}
 	for i := range b.buckets {
-		if bkt := &b.buckets[i]; name == "" || name == bkt.Name {
-			bkt.fill(b.ledger.host.Now())
+		bkt := &b.buckets[i]
+		if name != "" && name != bkt.Name {
+			continue
+		}
+		if n := bkt.fill(b.ledger.host.Now(), lastFence); n > 0 {
+			kept[bkt.Name] = min(kept[bkt.Name]+n, AmountMax)
 		}
 	}
 	b.markChanged("")

@@ -39,24 +39,25 @@ func (b Bucket) Capacity() int64 { return b.bucket.rule.Capacity() }
 // IsQuota reports whether the bucket is reset with each calendar window, instead of refilling steadily.
 func (b Bucket) IsQuota() bool { return b.bucket.rule.isQuota() }
 
-// TakesRefund reports whether a refund for a grant at date, in Unix seconds, would reach the bucket at the time now. A
-// quota takes none for an earlier window.
-func (b Bucket) TakesRefund(now time.Duration, date int64) bool {
+// TakesRefund reports whether a refund for a grant would reach the bucket at the time now. A bucket takes none for a
+// grant that it did not pay, and a quota none for an earlier window.
+func (b Bucket) TakesRefund(now time.Duration, g Grant) bool {
 	present := b.bucket.refilled(now)
-	return present.inCurrentWindow(date)
+	return present.paidFor(g) && present.inCurrentWindow(g.Date)
 }
 
 // Tokens returns what the bucket holds at a time. A debt is negative.
 func (b Bucket) Tokens(at time.Duration) int64 { return b.bucket.refilled(at).Balance }
 
-// ReadyAt returns when the bucket can pay a cost, which may be in the past. A cost above the capacity counts as taken
-// piece by piece from now on. The result is the largest Duration if the wait is too long to express.
+// ReadyAt returns when the bucket can pay a cost, which may be in the past. A cost of 0 waits for the end of a debt. A
+// cost above the capacity counts as taken piece by piece from now on. The result is the largest Duration if the wait is
+// too long to express.
 func (b Bucket) ReadyAt(cost int64) time.Duration {
 	if cost <= b.Capacity() {
-		return b.bucket.canPayAt(cost)
+		return b.bucket.availableAt(cost)
 	}
 	present := b.bucket.refilled(b.bucket.rule.ledger.host.Now())
-	return present.canPayAt(cost)
+	return present.availableAt(cost)
 }
 
 // RefillTime returns how long the empty bucket takes to fill, up to PeriodMax.
@@ -65,17 +66,17 @@ func (b Bucket) RefillTime() time.Duration {
 }
 
 // Seconds returns how long the budget takes to refill the given number of tokens. That number is capped at the capacity
-// plus the largest debt.
+// plus a guest's largest debt, so that one absurd report cannot upset the order of the tenants for long.
 func (b Bucket) Seconds(tokens int64) float64 {
 	r := b.bucket.rule
-	return float64(min(tokens, r.Capacity()+r.debtMax())) / float64(r.Amount) * r.Period().Seconds()
+	return float64(min(tokens, r.Capacity()+r.guestDebtMax())) / float64(r.Amount) * r.Period().Seconds()
 }
 
 // Lost reports whether the bucket is a quota that a loss of data has emptied in the present window, and that no
 // operator has filled since.
 func (b Bucket) Lost(now time.Duration) bool {
 	present := b.bucket.refilled(now)
-	return present.Lost && !present.Filled
+	return present.awaitsRefill()
 }
 
 // Status describes the bucket for people.
@@ -103,13 +104,21 @@ type bucket struct {
 	Name     string        `json:"n"`
 	Balance  int64         `json:"b"`
 	Fraction uint64        `json:"f,omitempty"` // Fraction is a part of the next token, in units of 1/Per.
-	At       time.Duration `json:"t"`           // At is when a rate begins to refill. pause can put it in the future.
+	At       time.Duration `json:"t"`           // At is when a rate begins to refill, or when a quota was Filled.
 	Until    int64         `json:"w,omitempty"` // Until is the date at which a quota's window ends.
 	Lost     bool          `json:"l,omitempty"` // Lost says that data was lost in that window.
 	Filled   bool          `json:"r,omitempty"` // Filled says that an operator has filled the quota since then.
 	TopUp    int64         `json:"x,omitempty"` // TopUp raises a quota in that window.
-	rule     *rule
+
+	// Spent is what a Lost quota is known to have spent. It stops changing once the quota is Filled. See fill.
+	Spent int64 `json:"s,omitempty"`
+	// Unpaid is a fence. The bucket was created or filled after the grants up to it, and so did not pay for them.
+	Unpaid int64 `json:"p,omitempty"`
+
+	rule *rule
 }
+
+func (b *bucket) paidFor(g Grant) bool { return g.Fence > b.Unpaid }
 
 // ceiling returns the highest balance to which tokens may be added. A quota can hold more than its amount plus TopUp,
 // because an edit of its window or zone resets TopUp and leaves the tokens.
@@ -155,11 +164,14 @@ func (b bucket) redefined(now time.Duration, r *rule, keepDebt bool) bucket {
 		hi, lo := bits.Mul64(b.Fraction, uint64(r.Per))
 		next.Fraction, _ = bits.Div64(hi, lo, uint64(old.Per))
 	}
-	next.Balance = 0
-	if keepDebt {
-		next.Balance = min(0, b.Balance)
+	next.Unpaid = b.Unpaid
+	next.Balance = b.Balance
+	if !keepDebt && b.Balance < -r.debtMax() {
+		next.Balance = -r.debtMax()
+		next.Fraction = 0
 	}
-	next.add(b.Balance - next.Balance)
+	next.Balance = min(next.Balance, r.Capacity())
+	next.add(0) // This clears the fraction of a full bucket.
 	return next
 }
 
@@ -186,9 +198,12 @@ func (b *bucket) loadStored(stored bucket, amount int64) (converted bool) {
 	}
 	if converted {
 		stored.Until = b.Until
-		stored.At = b.At
 		stored.TopUp = 0
-		stored.Lost = stored.Lost && staysQuota
+	}
+	if converted && !staysQuota {
+		stored.At = b.At
+		stored.Lost = false
+		stored.Spent = 0
 	}
 	if stored.Fraction >= uint64(b.rule.Per) {
 		stored.Fraction = 0
@@ -209,6 +224,7 @@ func (b bucket) refilled(now time.Duration) bucket {
 			b.Lost = false
 			b.Filled = false
 			b.TopUp = 0
+			b.Spent = 0
 		}
 		return b
 	}
@@ -227,29 +243,49 @@ func (b bucket) refilled(now time.Duration) bucket {
 	return b
 }
 
-// add changes the balance, up to the ceiling and down to the largest debt. It returns the debt that did not fit.
-func (b *bucket) add(tokens int64) (uncharged int64) {
-	floor, ceiling := min(b.Balance, -b.rule.debtMax()), b.ceiling()
+// add adds tokens, up to the ceiling.
+func (b *bucket) add(tokens int64) {
+	ceiling := b.ceiling()
 	b.Balance += tokens
-	if b.Balance >= ceiling || b.Balance < floor {
-		uncharged = max(0, floor-b.Balance)
-		b.Balance = max(floor, min(ceiling, b.Balance))
+	if b.Balance >= ceiling {
+		b.Balance = ceiling
 		b.Fraction = 0
+	}
+}
+
+// spend takes tokens for a caller, or gives them back if the number is negative. It leaves no larger debt than debtMax,
+// unless the debt is larger already, and returns the tokens that did not fit.
+func (b *bucket) spend(tokens, debtMax int64) (uncharged int64) {
+	before := b.Balance
+	if uncharged = max(0, tokens-max(0, before+debtMax)); uncharged > 0 {
+		b.Fraction = 0
+	}
+	b.add(uncharged - tokens)
+	if b.awaitsRefill() {
+		b.Spent = max(0, b.Spent+before-b.Balance)
 	}
 	return uncharged
 }
 
-// pause keeps a rate from refilling before a time.
+// pause keeps a rate from refilling before a time, which may be in the future.
 func (b *bucket) pause(until time.Duration) {
 	if !b.rule.isQuota() {
 		b.At = max(b.At, until)
 	}
 }
 
-// empty removes all tokens after a loss of data, since they may have been spent. It ends a top-up, and keeps a debt.
+// awaitsRefill reports whether the bucket is a quota that a loss of data has emptied, and that nobody has filled since.
+func (b *bucket) awaitsRefill() bool { return b.Lost && !b.Filled }
+
+// empty removes all tokens after a loss of data, since they may have been spent. It keeps a debt. A quota remembers
+// what it has spent, and loses its top-ups. What was spent of those becomes a debt, which replayed top-ups pay.
 func (b *bucket) empty(now time.Duration) {
 	if b.rule.isQuota() {
 		*b = b.refilled(now)
+		b.Balance -= b.TopUp
+		if !b.awaitsRefill() {
+			b.Spent = max(0, b.rule.Amount-b.Balance)
+		}
 		b.Lost = true
 		b.Filled = false
 		b.TopUp = 0
@@ -259,11 +295,26 @@ func (b *bucket) empty(now time.Duration) {
 	b.pause(now)
 }
 
-func (b *bucket) fill(now time.Duration) {
+// fill fills the bucket, and returns what it has kept as spent. lastFence is the fence of the latest grant.
+//
+// The first fill after a loss of data only undoes the emptying: a quota of 1,000 that is known to have spent 600 gets
+// 400. Further fills within LossKept keep those 600 too, because a command may be repeated.
+func (b *bucket) fill(now time.Duration, lastFence int64) (kept int64) {
 	*b = b.refilled(now)
-	b.Balance = b.ceiling()
+	undoesLoss := b.awaitsRefill()
+	if undoesLoss {
+		b.At = now
+	} else if now >= b.At+LossKept {
+		b.Spent = 0
+	}
+	full := max(b.Balance, b.ceiling()-b.Spent)
+	if full > b.Balance && !undoesLoss { // The running leases have now got back what they paid.
+		b.Unpaid = max(b.Unpaid, lastFence)
+	}
+	b.Balance = full
 	b.Fraction = 0
 	b.Filled = b.Lost
+	return b.ceiling() - b.Balance
 }
 
 // topUp is Balance.TopUp for one bucket, which the caller has brought up to date with refilled.
@@ -302,14 +353,6 @@ func (b *bucket) availableAt(tokens int64) time.Duration {
 		}
 	}
 	return never
-}
-
-// canPayAt returns when the bucket can pay cost. A cost of 0 waits for the end of a debt only if DebtMax is set.
-func (b *bucket) canPayAt(cost int64) time.Duration {
-	if cost == 0 && b.rule.DebtMax == 0 {
-		return 0
-	}
-	return b.availableAt(cost)
 }
 
 // inCurrentWindow reports whether a grant at date counts against a quota's present window. For a rate, it is true.

@@ -42,12 +42,24 @@ type Budget struct {
 	Zone string `json:"zone,omitempty"`
 	// Counts names the cost that the budget is charged. Default: the budget's own name.
 	Counts string `json:"counts,omitempty"`
-	// DebtMax is at most AmountMax. If it is set, debt also stops a cost of 0. Default: Capacity.
+	// DebtMax is at most AmountMax. Default: a day's refill and at least ten times Capacity, but Capacity for a guest.
 	DebtMax int64 `json:"debt_max,omitempty"`
 }
 
-func (b Budget) isQuota() bool  { return b.Window != "" }
-func (b Budget) debtMax() int64 { return cmp.Or(b.DebtMax, b.Capacity()) }
+func (b Budget) isQuota() bool { return b.Window != "" }
+
+// debtMax returns the largest debt. The default is finite, because one report in a wrong unit must not stop the callers
+// for years.
+func (b Budget) debtMax() int64 {
+	if b.DebtMax > 0 {
+		return b.DebtMax
+	}
+	perDay := float64(b.Amount) * float64(24*time.Hour) / float64(b.Period())
+	return int64(min(AmountMax, max(perDay, 10*float64(b.Capacity()))))
+}
+
+// guestDebtMax returns the largest debt that the reports of guests can leave. A guest can report anything.
+func (b Budget) guestDebtMax() int64 { return cmp.Or(b.DebtMax, b.Capacity()) }
 
 // Period is the time in which the budget gives Amount. A month counts as 30 days.
 func (b Budget) Period() time.Duration {

@@ -20,7 +20,7 @@ const (
 
 const (
 	balanceBytes = 280 // balanceBytes estimates a balance's memory, without its key and its buckets.
-	bucketBytes  = 110
+	bucketBytes  = 126
 	// balanceKept is how long a balance stays at least, so that a fast rate does not make and drop a record with each
 	// grant.
 	balanceKept    = time.Second
@@ -47,7 +47,7 @@ type Host struct {
 // There may be millions, so each balance has a small record of its own, and a full balance is dropped. A balance gets
 // new rules when it is opened or filled, or else from the sweep, a gradual pass over all balances that Redefine begins.
 type Ledger struct {
-	// Emptied is the time of the last call of Empty, or 0. The host stores it, and sets it before Load.
+	// Emptied is the time of the last call of Empty, or 0. The host stores it, sets it before Load, and may clear it.
 	Emptied time.Duration
 
 	host     Host

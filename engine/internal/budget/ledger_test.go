@@ -73,7 +73,8 @@ func (h *host) charge(key string, n int64) { h.Open(key, h.rules).Charge("anna",
 
 func (h *host) correct(key string, date, charged, used int64, backoff time.Duration) (uncharged int64) {
 	c := Correction{
-		Date: date, Charged: tokens(charged), Used: tokens(used), Cost: tokens(charged), Uncharged: map[string]int64{},
+		Grant: Grant{Fence: 1, Date: date}, Charged: tokens(charged), Used: tokens(used), Cost: tokens(charged),
+		Uncharged: map[string]int64{},
 	}
 	h.Open(key, h.rules).Correct(&c, backoff)
 	return c.Uncharged["tokens"]
@@ -129,7 +130,7 @@ func TestACostAboveTheCapacityIsForecastFromNow(t *testing.T) {
 	}
 }
 
-// Acme has 40 of 100 tokens left before each change, and gains one a second. Its debt stops at 100.
+// Acme has 40 of 100 tokens left before each change, and gains one a second.
 func TestEachChangeOfABalanceSurvivesAFailover(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -138,9 +139,9 @@ func TestEachChangeOfABalanceSurvivesAFailover(t *testing.T) {
 	}{
 		"charge":  {func(h *host) { h.charge("acme", 30) }, 20},
 		"refund":  {func(h *host) { h.correct("acme", 0, 60, 40, 0) }, 70},
-		"debt":    {func(h *host) { h.correct("acme", 0, 60, 5000, 0) }, -90},
+		"debt":    {func(h *host) { h.correct("acme", 0, 60, 5000, 0) }, -4890},
 		"backoff": {func(h *host) { h.correct("acme", 0, 60, 60, 7*time.Second) }, 43},
-		"fill":    {func(h *host) { h.Find("acme").Fill("") }, 100},
+		"fill":    {func(h *host) { h.Find("acme").Fill("", 0, nil) }, 100},
 		"empty":   {func(h *host) { h.Empty(noOthers) }, 10},
 		"drop":    {func(h *host) { h.Drop("acme") }, 100},
 		"adopt": {func(h *host) {
@@ -172,7 +173,7 @@ func TestEachChangeOfACallersBalanceMarksTheCallersRecord(t *testing.T) {
 		func() { h.Define(b, h.rules, time.Minute) },
 		func() { b.Charge("", nil, 0, nil) },
 		func() { b.Correct(&Correction{}, time.Minute) },
-		func() { b.Fill("tokens") },
+		func() { b.Fill("tokens", 0, map[string]int64{}) },
 		func() { h.Empty(own) },
 		func() { h.SetTime(0, time.Unix(0, 0)); h.Rewind(own) },
 	} {
@@ -198,6 +199,48 @@ func TestUsageBeyondTheLargestDebtOrFromAnEarlierWindowIsNotCharged(t *testing.T
 	if beyond != 50 || late != 30 {
 		t.Errorf("not charged: %d beyond the debt and %d that came late, want 50 and 30", beyond, late)
 	}
+}
+
+func TestTheLargestDebtIsADaysRefillOrTenBurstsButOneBurstForAGuest(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		budget          Budget
+		want, wantGuest int64
+	}{
+		"a fast rate":   {Budget{Amount: 1000, Per: time.Hour}, 24_000, 1000},
+		"a small burst": {Budget{Amount: 10, Per: time.Second, Burst: 2}, 864_000, 2},
+		"a slow rate":   {Budget{Amount: 1000, Per: day}, 10_000, 1000},
+		"a quota":       {Budget{Amount: 1000, Window: "month"}, 10_000, 1000},
+		"debt_max":      {Budget{Amount: 1000, Per: time.Hour, DebtMax: 70}, 70, 70},
+		"the fastest":   {Budget{Amount: AmountMax, Per: time.Millisecond}, AmountMax, AmountMax},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t, c.budget)
+			for owner, want := range map[string]int64{"user": c.want, "guest": c.wantGuest} {
+				for range 3 { // Further reports must not deepen the debt.
+					h.Open(owner, h.rules).Correct(&Correction{
+						Guest: owner == "guest", Charged: tokens(0), Used: tokens(AmountMax), Cost: tokens(0),
+						Uncharged: map[string]int64{},
+					}, 0)
+				}
+				h.want(owner, -want)
+			}
+		})
+	}
+}
+
+// A leader that does not know what a quota had spent stores only that it was emptied.
+func TestAQuotaThatWasStoredAsEmptiedWithoutWhatItSpentIsFilledWhole(t *testing.T) {
+	t.Parallel()
+	h := newHost(t, Budget{Amount: 100, Window: "day"})
+	h.charge("acme", 60)
+	h.Empty(noOthers)
+	h.Find("acme").find("tokens").Spent = 0
+	h.failover()
+
+	h.Find("acme").Fill("", 0, nil)
+
+	h.want("acme", 100)
 }
 
 // Each balance is full again after 60 s. There are enough balances for Expire to need three steps.

@@ -18,12 +18,13 @@ type Entry struct {
 	Principal string
 	Address   string
 	Share     string
-	Cost      map[string]int64 // Cost is keyed by budget, and is as the release corrected it.
+	Cost      map[string]int64 // Cost is keyed by budget, and is as the holder corrected it.
 	Waited    time.Duration
 	Start     time.Time
 	End       time.Time // End is zero while the lease is held.
 	// Outcome is held, released, expired, broken or deleted. It is shrunk for slots that were given back before the
-	// others.
+	// others. An entry with the outcome corrected has the difference that a late report made to the Cost of an earlier
+	// entry. Log.Find merges the two.
 	Outcome string
 	Revoked bool
 	Reason  string // Reason is the reason for a break or a revocation.

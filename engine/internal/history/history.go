@@ -21,6 +21,7 @@ import (
 	"unicode"
 
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // Prefix begins the keys of a Log.
@@ -257,6 +258,7 @@ func (l *Log) Find(name string, since, until time.Time, fenceEnd int64) (found [
 		return nil, time.UnixMilli(l.droppedUntil + 1)
 	}
 	var dropped, last int64
+	corrections := map[int64]map[string]int64{} // corrections has the differences of the cost, by fence.
 	for _, c := range s.chunks {
 		if c.since != last { // the chunk before it is gone
 			dropped = c.since
@@ -270,10 +272,17 @@ func (l *Log) Find(name string, since, until time.Time, fenceEnd int64) (found [
 			d.next(&e)
 			if d.failed {
 				dropped = last
+			} else if e.Outcome == semaphore.EndCorrected {
+				corrections[e.Fence] = e.Cost
 			} else if e.Fence < fenceEnd && !e.Start.After(until) && e.End.UnixMilli() >= since.UnixMilli() {
 				e.FirstID = c.firstIDs[e.ID]
 				found = append(found, e)
 			}
+		}
+	}
+	for _, e := range found {
+		for budget := range e.Cost {
+			e.Cost[budget] += corrections[e.Fence][budget]
 		}
 	}
 	return found, time.UnixMilli(dropped + 1)

@@ -18,7 +18,7 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	testenv.Long(t)
 	before := serve(t, "--data", inMemory)
 	dir := filepath.Join(t.TempDir(), "data")
-	mustRunAll(t, before, "create api --quota monthly=1000/month --quota second=10/month", "create plain 1",
+	mustRunAll(t, before, "create api --quota monthly=1000/month,counts=monthly --quota second=10/month,counts=second", "create plain 1",
 		"create rated --rate 10/h",
 		"create tenants --share-by tenant --share-quota *:calls=5/month",
 		"template put key/* --quota calls=7/month", "template put job/* 1")
@@ -48,12 +48,12 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	expectRun(t, 0, "budgets_emptied", "", "events", "--url", url)
 	expectRun(t, 0, "permitd refill api fills it", "", "get", "api", "--url", url)
 	expectContains(t, "get on a terminal", onTerminal(t, "get", "tenants", "--url", url),
-		"also those of tenants, and forget what was spent since, run `permitd refill tenants`")
+		"also those of tenants, run `permitd refill tenants`")
 	expectRun(t, 0,
 		"warning: a loss of data has emptied the quotas of later until their next window; "+
-			"to fill all its budgets and forget what was spent since, run `permitd refill later`",
+			"to get back what they are not known to have spent, run `permitd refill later`",
 		"", "create", "later", "--quota", "calls=1/month", "--url", url)
-	expectRun(t, 0, "spent since, run `permitd template refill 'key/*'`", "",
+	expectRun(t, 0, "to have spent, run `permitd template refill 'key/*'`", "",
 		"template", "edit", "key/*", "--ttl", "1m", "--url", url)
 
 	// A semaphore counts as emptied until all its quotas are refilled, for all tenants.
@@ -74,20 +74,43 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 	expectRun(t, 0, `"key/*"`, "", "refill", "--all", "--json", "--url", url)
 }
 
-func TestAfterARestoreRefillAllLeadsToATemplateUnderWhichNewNamesStartFull(t *testing.T) {
-	t.Parallel()
-	testenv.Long(t)
-	dir := filepath.Join(t.TempDir(), "data")
-	backup := mustRun(t, "backup", "-", "--url", serve(t, "--data", inMemory))
-	expectRun(t, 0, "", backup, "restore", "-", "--data", dir, "--wait", "0s")
-	url := serve(t, "--data", dir)
+// serveRestored runs commands on a server, and returns the URL of another server that has restored its backup.
+func serveRestored(t *testing.T, commands ...string) string {
+	t.Helper()
+	before, dir := serve(t, "--data", inMemory), filepath.Join(t.TempDir(), "data")
+	mustRunAll(t, before, commands...)
+	expectRun(t, 0, "", mustRun(t, "backup", "-", "--url", before), "restore", "-", "--data", dir, "--wait", "0s")
+	return serve(t, "--data", dir)
+}
 
-	expectAt(t, url, "refill --all", 0, "give those a template, and refill that template")
+func TestAfterARestoreRefillAllLetsNewNamesStartFull(t *testing.T) {
+	t.Parallel()
+	url := serveRestored(t)
 	expectAt(t, url, "consume login/early --rate 3/day", 75, "too little left")
 
-	mustRunAll(t, url, "template put login/* --rate 3/day", "template refill login/*")
+	r := runLine(t, url, "refill --all")
+
+	expectEqual(t, "the warnings", r.stderr, "")
 	mustRunAll(t, url, "consume login/early --rate 3/day --cost requests=3",
 		"consume login/late --rate 3/day --cost requests=3")
+	expectRun(t, 0, "all of new names", "", "events", "--url", url)
+}
+
+func TestAfterARestoreARefillKeepsAndPrintsWhatQuotasHadSpent(t *testing.T) {
+	t.Parallel()
+	url := serveRestored(t, "create api --share-by tenant --quota calls=1000/month --share-quota *:calls=500/month",
+		"consume api --attr tenant=acme --cost calls=400", "consume api --attr tenant=beta --cost calls=200",
+		"template put key/* --quota calls=7/month", "consume key/a --cost calls=2", "consume key/b --cost calls=3")
+
+	all := runLine(t, url, "refill --all")
+
+	expectContains(t, "refill --all", all.stderr, "that api had spent calls=600", "the tenants of api had spent calls=600",
+		"key/* had spent calls=5")
+	expectAt(t, url, "refill api --share beta", 0, "the tenants of api had spent calls=200")
+	expectAt(t, url, "template refill key/*", 0, "key/* had spent calls=5")
+	expectAt(t, url, "consume api --attr tenant=acme --cost calls=101", 75, "too little left")
+	expectAt(t, url, "consume api --attr tenant=new --cost calls=401", 75, "too little left")
+	mustRunAll(t, url, "consume api --attr tenant=new --cost calls=400", "consume key/a --cost calls=5")
 }
 
 func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {

@@ -35,7 +35,7 @@ func TestRefillAllSkipsWhatGoesAwayAndFillsDeclaredSemaphoresFirst(t *testing.T)
 	testenv.NoError(t, err)
 	var order testio.Buffer
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if path, isRefill := strings.CutSuffix(r.URL.Path, "/refill"); isRefill {
+		if path, isRefill := strings.CutSuffix(r.URL.Path, "/refill"); isRefill && path != "/v1/new-names" {
 			name := strings.SplitN(path, "/", 4)[3]
 			_, _ = io.WriteString(&order, name+" ")
 			mustRunAll(t, address, meanwhile[name]...)

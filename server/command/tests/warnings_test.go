@@ -27,14 +27,6 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		{"edit db --share-override *=1", "* is the literal name of one tenant"},
 		{"edit db --budget token=", `there is no budget "token" to remove`},
 		{"edit db --share-budget *:token=", `there is no budget of the tenant * named "token" to remove`},
-		{"create e --budget tokens=5/s --quota d=9/day,counts=tokns", "tokens and tokns are two different costs"},
-		{"create f --budget tokens=5/s --quota d=9/day,counts=Tokens", "Tokens and tokens are two different costs"},
-		{"create g --budget tokens=5/s --quota d=9/day,counts=tokesn", "tokens and tokesn are two different costs"},
-		{
-			"create h --budget tokens=5M/1m --quota cap=9M/day",
-			"the quota cap is charged 1 for each request, whatever it costs in tokens",
-		},
-		{"create i --quota tokens=5M/day --quota monthly=99M/month", "the quota monthly is charged 1"},
 		{"create est --quota d=9/day,zone=EST", "the quota d: EST is UTC-05:00 all year"},
 		{"create west --quota d=9/day,zone=Etc/GMT+2", "the quota d: Etc/GMT+2 is UTC-02:00, because"},
 		{"create east --quota d=9/day,zone=Etc/GMT-14", "the quota d: Etc/GMT-14 is UTC+14:00, because"},
@@ -47,7 +39,7 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 			`builtin:size, line 1 (bytes 1 KB): there is no budget "KB"`,
 		},
 		{"policy bind db builtin:size --config bytes_4_tokens --timeout 0", "--timeout 0 does not mean none"},
-		{"acquire db --cost token=5000 --wait 30m", `cost "token" is ignored`},
+		{"acquire db --cost words=5000 --wait 30m", `cost "words" is ignored`},
 		{"release " + lease + " --keep 5", "nothing was released"},
 		{"ls d*", "the * in d* is not a wildcard"},
 	} {
@@ -58,6 +50,46 @@ func TestDoubtfulInputKeepsItsMeaningAndGetsAWarning(t *testing.T) {
 		r := permitd(t, "", append(args, "--url", url)...)
 		r.expectStderr(t, c.command, 0, "permitd: warning: "+c.wantWarning)
 	}
+}
+
+// Each of these quotas would be charged 1 for a request, however many tokens that costs.
+func TestCommandsRefuseAQuotaThatWouldMissItsCost(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	mustRunAll(t, url, "create db --budget tokens=5/s", "template put t/* --budget tokens=5/s")
+	for flags, want := range map[string]string{
+		"--quota d=9/day,counts=tokns":  "tokens and tokns are two different costs",
+		"--quota d=9/day,counts=Tokens": "Tokens and tokens are two different costs",
+		"--quota d=9/day,counts=tokesn": "tokens and tokesn are two different costs",
+		"--quota token=9/day":           "set counts of one of those budgets to its own name",
+		"--quota cap=9M/day":            "the quota cap is charged 1 for each request, whatever it costs in tokens",
+	} {
+		for _, command := range []string{
+			"create new --budget tokens=5/s", "template put new/* --budget tokens=5/s", "edit db", "template edit t/*",
+		} {
+			expectAt(t, url, command+" "+flags, cli.ExitUsage, want)
+		}
+	}
+	expectAt(t, url, "create i --quota tokens=5M/day --quota monthly=99M/month", cli.ExitUsage, "monthly is charged 1")
+}
+
+func TestAFileWithADoubtfulCountsLoadsWithAWarningAndCanBeEdited(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const file = `
+semaphores:
+  misspelt: {budgets: {tokens: {rate: 5/1s}, daily: {quota: 9, per: day, counts: tokns}}}
+templates:
+  missing/*: {budgets: {tokens: {rate: 5/1s}, daily: {quota: 9, per: day}}}`
+
+	for _, flag := range []string{"--dry-run", "--dry-run=false"} {
+		r := permitd(t, file, "import", "-", flag, "--url", url)
+		r.expectStderr(t, flag, 0, "tokens and tokns are two different costs")
+		r.expectStderr(t, flag, 0, "the quota daily is charged 1")
+	}
+
+	mustRunAll(t, url, "edit misspelt --budget tokens=6/s", "template edit missing/* --quota daily=10/day",
+		"edit missing/1 --ttl 1m")
 }
 
 // The advice of acquire, sms=500, would pay only 1.
@@ -86,6 +118,7 @@ func TestUsualDefinitionsGetNoWarning(t *testing.T) {
 		"--quota daily=9/day --quota monthly=99/month",
 		"--budget rpm=5/1m --budget tpm=9/1m",
 		"--budget gpt45=5/s --budget gpt54=5/s",
+		"--budget tpm=5/1m,counts=tpm --budget itpm=9/1m",
 		"--slots 0",
 		"--slots 2,3",
 		"1 --share-by tenantId",

@@ -60,7 +60,8 @@ type AcquireRequest struct {
 	// `attr.tier=gold`.
 	Attributes map[string]string `json:"attributes,omitempty"`
 	// What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of
-	// each budget. An unknown name is ignored with a warning.
+	// each budget. An unknown name is ignored with a warning, but refused if it looks like a typing error for a
+	// cost that the request leaves out.
 	Cost Costs `json:"cost,omitempty" swaggertype:"object,integer"`
 	// A group name of your choice. The request replaces older waiters that have the same group name, user and
 	// semaphores.

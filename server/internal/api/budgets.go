@@ -27,8 +27,8 @@ type Budget struct {
 	Zone string `json:"zone,omitempty" example:"America/Los_Angeles"`
 	// Which of a request's costs this budget charges. Default: the cost with the budget's own name.
 	Counts string `json:"counts,omitempty" example:"tokens"`
-	// How far the balance can go below zero. If you set it, a debt this large also stops requests that cost 0. Default:
-	// the burst or the quota.
+	// How far the balance can go below zero. Default: a day's refill, and at least ten times the burst or the quota. For
+	// the leases of a signed token without `operate`, the default is the burst or the quota.
 	DebtMax *int64 `json:"debt_max,omitempty" minimum:"1"`
 
 	// before is the stored budget. A PATCH is decoded over the fields above, and before shows which ones it changed.
@@ -223,4 +223,20 @@ func BalanceOf(b semaphore.BudgetStatus) Balance {
 		WindowMS:  b.Budget.Period().Milliseconds(),
 		RefillMS:  (b.Refill + time.Millisecond - 1).Milliseconds(),
 	}
+}
+
+// KeptSpent is what quotas are known to have spent although data was lost, and what a refill has not given back.
+type KeptSpent struct {
+	// The amount for each common quota.
+	Common map[string]int64 `json:"common,omitempty"`
+	// The amount for each quota of tenants, summed over the tenants.
+	Shares map[string]int64 `json:"shares,omitempty"`
+}
+
+// KeptSpentOf converts the result of a refill. It returns nil if nothing was kept.
+func KeptSpentOf(kept *semaphore.KeptSpent) *KeptSpent {
+	if kept == nil || len(kept.Common)+len(kept.Shares) == 0 {
+		return nil
+	}
+	return (*KeptSpent)(kept)
 }

@@ -25,6 +25,8 @@ type Semaphore struct {
 	Status     SemaphoreStatus `json:"status"`
 	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
 	Warnings []string `json:"warnings,omitempty"`
+	// After a refill that follows a loss of data, what the quotas have kept as spent.
+	KeptSpent *KeptSpent `json:"kept_spent,omitempty"`
 }
 
 // SemaphoreStatus is the present state of a semaphore: limit = in_use + cooling + disabled + available -

@@ -20,6 +20,7 @@ type (
 	privateKey  struct{}
 	reasonKey   struct{}
 	validateKey struct{}
+	checkKey    struct{}
 )
 
 // WithPrivateKey declares that no other call will use the request's idempotency key. Grant tells the server so by
@@ -50,6 +51,27 @@ func WithOnlyValidation(ctx context.Context) context.Context {
 
 // OnlyValidates reports whether ctx comes from WithOnlyValidation.
 func OnlyValidates(ctx context.Context) bool { return ctx.Value(validateKey{}) != nil }
+
+// CheckHeader says which doubtful costs the server refuses in a definition, rather than warn of them. Without the
+// header, it refuses only a misspelt counts.
+const CheckHeader = "Permitd-Check"
+
+// These are the values of CheckHeader.
+const (
+	CheckCosts = "costs" // CheckCosts also refuses a counts that seems to be missing. It is for changes by hand.
+	CheckNone  = "none"  // CheckNone refuses nothing. It is for files, which must load after a loss of data.
+)
+
+// WithCheck makes a call send CheckHeader with this value.
+func WithCheck(ctx context.Context, check string) context.Context {
+	return context.WithValue(ctx, checkKey{}, check)
+}
+
+// Check returns the value that WithCheck has set, or "".
+func Check(ctx context.Context) string {
+	check, _ := ctx.Value(checkKey{}).(string)
+	return check
+}
 
 // Retry decides whether a call that failed with err is repeated. If so, it waits and returns true. attempt starts at 1.
 type Retry func(ctx context.Context, err error, attempt int) bool

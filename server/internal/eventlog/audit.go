@@ -153,8 +153,8 @@ func (l *Log) NoteSkippedPause() {
 
 // NoteEmptied is the engine's callback for a loss of data that has emptied budgets.
 func (l *Log) NoteEmptied() {
-	l.noteLoss("budgets_emptied", "recent grants may be lost; a refill also forgets what was spent since, "+
-		"so first check with permitd ls and permitd template ls which quotas are still empty")
+	l.noteLoss("budgets_emptied", "recent grants may be lost; a refill keeps what the quotas are known to have spent, "+
+		"and permitd ls and permitd template ls show which are still empty")
 }
 
 // NoteOutdated is the engine's callback for a recovery that has found outdated data or none.

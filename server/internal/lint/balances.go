@@ -18,7 +18,7 @@ func Emptied(name string, template bool) string {
 		refill = cmdline.Format("template refill", name)
 	}
 	return fmt.Sprintf("a loss of data has emptied the quotas of %s until their next window; "+
-		"to fill all its budgets and forget what was spent since, run `%s`", name, refill)
+		"to get back what they are not known to have spent, run `%s`", name, refill)
 }
 
 // Forgotten returns the warnings for a change of a semaphore or template that forgets what was spent of its budgets.

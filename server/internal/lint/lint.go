@@ -2,12 +2,12 @@
 // share it.
 //
 // Each check guesses at a common mistake, mostly from names. A guess can be wrong, so a warning never refuses anything
-// or changes its meaning. A check must also be silent on usual definitions, or people stop reading the warnings. Give a
-// new check examples of both kinds in server/command/tests/warnings_test.go.
+// or changes its meaning. Only the mistakes in costs.go can be refused, since they would leave a budget without effect.
+// A check must also be silent on usual definitions, or people stop reading the warnings. Give a new check examples of
+// both kinds in server/command/tests/warnings_test.go.
 package lint
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -15,8 +15,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
@@ -128,24 +126,6 @@ func (d *definition) checkSlots(w *warnings) {
 	}
 }
 
-// checkCosts finds budgets that count a cost which no caller sends. Such a budget is charged 1 for each request, so a
-// quota of a million tokens would allow a million requests.
-func (d *definition) checkCosts(w *warnings) {
-	costs := d.costs()
-	for i, cost := range costs {
-		later := costs[i+1:]
-		if j := slices.IndexFunc(later, func(other string) bool { return Similar(cost, other) }); j >= 0 {
-			w.add(fmt.Sprintf("%s and %s are two different costs; is one misspelt?", cost, later[j]), "budgets")
-		}
-	}
-	for _, name := range costs {
-		if cost := d.costMeantBy(name, costs); cost != "" {
-			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that"
-			w.add(fmt.Sprintf(text, name, cost), "budgets", name)
-		}
-	}
-}
-
 // standardZone matches the form of the names in the IANA database, of which each server has a copy built in. Go also
 // loads any other file of the host's zone directory, such as posix/Asia/Tokyo, and cannot be asked where it found one.
 var standardZone = regexp.MustCompile(`^((Africa|America|Antarctica|Arctic|Asia|Atlantic|Australia|Brazil|Canada|` +
@@ -221,101 +201,6 @@ func (d *definition) all(yield func(string, budget) bool) {
 			}
 		}
 	}
-}
-
-// Costs returns the sorted names that the budgets of a definition count, in the server's type or the client's.
-func Costs(value any) []string {
-	d := toDefinition(value)
-	return d.costs()
-}
-
-// costs returns the names that the budgets count, sorted.
-func (d *definition) costs() (costs []string) {
-	for name, b := range d.all {
-		costs = append(costs, cmp.Or(b.Counts, name))
-	}
-	slices.Sort(costs)
-	return slices.Compact(costs)
-}
-
-var (
-	// ofRequests matches the names of budgets that count requests, such as calls or rpm.
-	ofRequests = regexp.MustCompile(`(?i)request|call|^rp[smhd]$`)
-	// ofPeriod matches the names of quotas that do not say what they count, such as daily.
-	ofPeriod = regexp.MustCompile(`(?i)hour|day|daily|month|quota`)
-)
-
-// costMeantBy returns the cost that a quota without counts was probably meant to count, or "".
-//
-// Say a definition has the rate tokens and the quota daily. Callers send a cost for tokens and none for daily, so daily
-// counts requests. Its author probably wanted tokens a day. The guess needs another cost that callers do send, which is
-// one whose name suggests neither requests nor a period. It also needs one of two signs:
-//
-//   - That cost has a rate, and a quota beside a rate usually caps the same thing.
-//   - The quota is named for its period, as is monthly beside the quota tokens.
-func (d *definition) costMeantBy(quota string, costs []string) string {
-	if d.countsOnPurpose(quota) {
-		return ""
-	}
-	for _, cost := range costs {
-		sentByCallers := !ofRequests.MatchString(cost) && !ofPeriod.MatchString(cost)
-		if sentByCallers && (d.hasRate(cost) || ofPeriod.MatchString(quota)) {
-			return cost
-		}
-	}
-	return ""
-}
-
-// countsOnPurpose reports whether one of the definition's costs is plainly meant: a budget names it in counts, it has a
-// rate, or its name says that it counts requests.
-func (d *definition) countsOnPurpose(cost string) bool {
-	for _, b := range d.all {
-		if b.Counts == cost {
-			return true
-		}
-	}
-	return d.hasRate(cost) || ofRequests.MatchString(cost)
-}
-
-// hasRate reports whether the semaphore or a share has a rate of this name.
-func (d *definition) hasRate(name string) bool {
-	for other, b := range d.all {
-		if other == name && b.Quota == 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// Similar reports whether one name looks like a typing error for the other, as Tokens, token and tokesn do for tokens.
-// A different letter or digit does not count, because rpm and tpm, or gpt45 and gpt54, are different on purpose.
-func Similar(a, b string) bool {
-	a, b = strings.ToLower(a), strings.ToLower(b)
-	return a == b || swapsLetter(a, b) || lacksLetter(a, b) || lacksLetter(b, a)
-}
-
-// swapsLetter reports whether b is a with one letter moved before its left neighbour.
-func swapsLetter(a, b string) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for i := 1; i < len(a); i++ {
-		swapped := a[:i-1] + a[i:i+1] + a[i-1:i] + a[i+1:]
-		if unicode.IsLetter(rune(a[i])) && swapped == b {
-			return true
-		}
-	}
-	return false
-}
-
-// lacksLetter reports whether short is long without one of its letters.
-func lacksLetter(short, long string) bool {
-	for i, r := range long {
-		if unicode.IsLetter(r) && short == long[:i]+long[i+utf8.RuneLen(r):] {
-			return true
-		}
-	}
-	return false
 }
 
 // Pattern returns a warning about the pattern of a template or a token, or "". It looks for the characters that a

@@ -4,12 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"hash/crc32"
+	"net/http"
 	"slices"
 	"sync"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/callopt"
+	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/params"
 )
 
@@ -53,7 +57,7 @@ type nextDefinition = func(present *engine.Semaphore) (engine.Definition, error)
 // tryPatch reads a semaphore or a template, and has update store the patched definition d. The error is errStale if
 // what it has read has changed in between.
 func (op *Handlers) tryPatch(
-	patch []byte, read func() (engine.Semaphore, error), update func(nextDefinition) error,
+	r *http.Request, patch []byte, read func() (engine.Semaphore, error), update func(nextDefinition) error,
 ) (d api.Definition, before engine.Semaphore, err error) {
 	before, err = read()
 	if err == nil {
@@ -78,6 +82,9 @@ func (op *Handlers) tryPatch(
 		stored = before.Definition
 	}
 	err = op.storeDefinition(&d, stored, func(want engine.Definition) error {
+		if err := checkCosts(r, &before.Definition, &want); err != nil {
+			return err
+		}
 		return update(func(present *engine.Semaphore) (engine.Definition, error) { return want, checkFresh(present) })
 	})
 	// d may be invalid only because it is stale, as when it still names a policy that was unbound and deleted since.
@@ -140,4 +147,23 @@ func asPausePatch(patch []byte) (*pausePatch, error) {
 		return nil, nil
 	}
 	return &p, checkPauseReason(*p.Paused, p.Reason)
+}
+
+// checkCosts refuses a change that adds a misspelt counts. A missing counts has a meaning, on which files and programs
+// rely. So that is refused only if the request asks for it, as the commands and the console do.
+func checkCosts(r *http.Request, before, after *engine.Definition) error {
+	var mistake string
+	switch check := r.Header.Get(callopt.CheckHeader); check {
+	case "":
+		mistake = lint.NewMisspeltCounts(api.DefinitionOf(before), api.DefinitionOf(after))
+	case callopt.CheckCosts:
+		mistake = lint.NewCostMistake(api.DefinitionOf(before), api.DefinitionOf(after))
+	case callopt.CheckNone:
+	default:
+		return api.BadRequest(callopt.CheckHeader, "the header Permitd-Check must be costs or none")
+	}
+	if mistake == "" {
+		return nil
+	}
+	return api.InvalidDefinition(&engine.Error{Kind: semaphore.ErrInvalid.Kind, Field: "budgets", Detail: mistake})
 }

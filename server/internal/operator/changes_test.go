@@ -2,6 +2,7 @@ package operator
 
 import (
 	"errors"
+	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,7 +77,7 @@ func TestAPatchIsNotStaleBecauseCallersReplacedTheRate(t *testing.T) {
 			_, err := next(new(withRate(20)))
 			return err
 		}
-		if _, _, err := new(Handlers).tryPatch([]byte(`{"limit":5}`), read, update); !errors.Is(err, want) {
+		if _, _, err := new(Handlers).tryPatch(new(http.Request), []byte(`{"limit":5}`), read, update); !errors.Is(err, want) {
 			t.Errorf("with the template %q: got %v, want %v", template, err, want)
 		}
 	}

@@ -61,7 +61,7 @@ func refillRationOf(s *semaphore.Semaphore) eventlog.Ration {
 //
 //	@Summary		Refill a semaphore's budgets
 //	@Description	Fills the budgets and cancels their debt. Without fields, it fills all budgets, including those of \
-//	@Description	tenants.
+//	@Description	tenants. After a loss of data, a quota keeps what it is known to have spent.
 //	@ID				refill-semaphore
 //	@Tags			semaphores
 //	@Param			name	path	string			true	"The semaphore's name."
@@ -114,6 +114,33 @@ func (op *Handlers) RefillTemplate(w http.ResponseWriter, r *http.Request, who *
 	answer := templateOf(&filled)
 	answer.Warnings = append(httpio.WarnOfIgnoredKey(r, "a refill"), op.warnOfUnfilled(who, pattern)...)
 	return httpio.SendJSON(w, http.StatusOK, answer)
+}
+
+// RefillNewNames lets the budgets of names that do not exist yet begin full again.
+//
+//	@Summary		Let new names start with full budgets again
+//	@Description	For an hour after a loss of data, the budgets of a new name do not start full, because the name may \
+//	@Description	have been lost with what it had spent. This ends that hour. It changes no balance, and needs a \
+//	@Description	token for all semaphores.
+//	@ID				refill-new-names
+//	@Tags			semaphores
+//	@Success		204
+//	@Security		Bearer
+//	@Router			/v1/new-names/refill [post]
+func (op *Handlers) RefillNewNames(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+	// A caller that sends a filter must not believe that the filter has applied.
+	if err := httpio.Decode(w, r, &struct{}{}); err != nil {
+		return err
+	}
+	wasEmptied, err := op.engine.RefillNewNames(op.ctx)
+	if err != nil {
+		return err
+	}
+	if wasEmptied {
+		op.events.Record(r, who, api.Event{Type: "budgets_refilled", Reason: "all of new names"})
+	}
+	w.WriteHeader(http.StatusNoContent)
+	return nil
 }
 
 // warnOfUnfilled warns of the budgets that the refill of a template has not reached. They belong to names that match

@@ -36,6 +36,8 @@ type Template struct {
 	Emptied bool `json:"emptied,omitempty"`
 	// After a PUT or PATCH, sentences about values that are valid but probably not what you meant.
 	Warnings []string `json:"warnings,omitempty"`
+	// After a refill that follows a loss of data, what the quotas of all its semaphores have kept as spent.
+	KeptSpent *api.KeptSpent `json:"kept_spent,omitempty"`
 
 	// What a template with `observe_only` has seen, in all its semaphores together.
 	Observed *api.Observation `json:"observed,omitempty"`
@@ -50,6 +52,7 @@ func templateOf(t *semaphore.Template) Template {
 		Definition: api.DefinitionOf(&t.Definition),
 		Pause:      api.PauseOf(&t.Definition),
 		Emptied:    t.Emptied,
+		KeptSpent:  api.KeptSpentOf(t.KeptSpent),
 		Observed:   api.ObservationOf(t.Observed),
 	}
 }
@@ -155,6 +158,7 @@ func (op *Handlers) GetTemplate(w http.ResponseWriter, r *http.Request, who *aut
 //	@Param			definition		body	api.Definition	true	"The whole definition. Settings that you leave out get their defaults."
 //	@Param			If-Match		header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
 //	@Param			If-None-Match	header	string			false	"With `*`, the request only creates. If the name exists already, you get 412 `rev_mismatch`."
+//	@Param			Permitd-Check	header	string			false	"Which doubtful costs are refused. By default, only a misspelt `counts` is. With `costs`, so is one that seems to be missing. With `none`, both get only a warning."	Enums(costs, none)
 //	@Produce		json
 //	@Success		200	{object}	Template
 //	@Success		201	{object}	Template
@@ -170,7 +174,7 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
 		return err
 	}
-	_, lookupErr := op.engine.Template(op.ctx, pattern)
+	present, lookupErr := op.engine.Template(op.ctx, pattern)
 	isNew := lookupErr != nil
 	change := templateChange{given: d}
 	if isNew {
@@ -179,6 +183,9 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	}
 	change.mayHaveSpent = isNew && op.takesUsedNames(pattern) // The change may drop the balances that show this.
 	err = op.storeDefinition(&change.given, engine.Definition{}, func(want engine.Definition) error {
+		if err := checkCosts(r, &present.Definition, &want); err != nil {
+			return err
+		}
 		next := func(*semaphore.Template) (engine.Definition, error) { return want, nil }
 		return op.updateTemplate(&change, pattern, condition, who, next)
 	})
@@ -258,9 +265,10 @@ func (op *Handlers) reportTemplateChange(
 //	@Description	Changes only the settings that you name, in the same way as a PATCH of a semaphore.
 //	@ID				patch-template
 //	@Tags			semaphores
-//	@Param			pattern		path	string			true	"The template's pattern, in which `*` matches any text."
-//	@Param			definition	body	api.Definition	true	"The settings to change. With `null`, a setting returns to its default."
-//	@Param			If-Match	header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			pattern			path	string			true	"The template's pattern, in which `*` matches any text."
+//	@Param			definition		body	api.Definition	true	"The settings to change. With `null`, a setting returns to its default."
+//	@Param			If-Match		header	string			false	"The last `ETag` that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
+//	@Param			Permitd-Check	header	string			false	"Which doubtful costs are refused. By default, only a misspelt `counts` is. With `costs`, so is one that seems to be missing. With `none`, both get only a warning."	Enums(costs, none)
 //	@Produce		json
 //	@Success		200	{object}	Template
 //	@Header			200	{string}	ETag		"The revision, which you can send in `If-Match`."
@@ -294,7 +302,7 @@ func (op *Handlers) PatchTemplate(w http.ResponseWriter, r *http.Request, who *a
 			return op.updateTemplate(&change, pattern, condition, who, nextOfTemplate)
 		}
 		err = op.retryLocks.retryWhileStale(pattern, func() (err error) {
-			change.given, _, err = op.tryPatch(patch, read, update)
+			change.given, _, err = op.tryPatch(r, patch, read, update)
 			return err
 		})
 	}

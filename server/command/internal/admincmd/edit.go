@@ -11,6 +11,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 )
@@ -46,6 +47,7 @@ func editCommand(
 					next["step"] = "same" // The server refuses a single policy for a list without it.
 				}
 			}
+			ctx = callopt.WithCheck(ctx, callopt.CheckCosts)
 			if err := patch(ctx, cmd, c, args[0], fields); err != nil {
 				return err
 			}

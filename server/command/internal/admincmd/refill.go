@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"slices"
 	"strings"
@@ -70,6 +69,7 @@ func NewRefill() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			warnOfKeptSpent(cmd, name, s.KeptSpent)
 			return printSemaphore(r, cmd, s)
 		})
 	cmd.Flags().BoolVar(&all, "all", false,
@@ -87,8 +87,10 @@ func NewRefill() *cobra.Command {
 			// refillAll fills those semaphores too.
 			r.Log = slog.New(slog.DiscardHandler)
 			return r.CallServer(cmd, refillAllTimeout, func(ctx context.Context, c *client.Client) error {
-				err := refillAll(ctx, r, cmd.OutOrStdout(), c)
-				if err == nil {
+				// This comes first, or a name that is created meanwhile would be missed.
+				newNamesErr := c.RefillNewNames(ctx)
+				err := refillAll(ctx, r, cmd, c)
+				if err == nil && newNamesErr != nil {
 					warnOfEmptyNewNames(ctx, cmd, c)
 				}
 				return err
@@ -104,13 +106,15 @@ const refillAllTimeout = 10 * time.Minute
 
 // refillAll fills each template and each semaphore that has budgets and that the token is for. It skips those that go
 // away meanwhile, and stops at any other error.
-func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Client) error {
+func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client) error {
 	done := map[string][]string{"templates": {}, "semaphores": {}}
 	for t, err := range c.Templates(ctx) {
 		if err == nil && cli.HasBudgets(t.Definition) {
-			if _, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{}); isGone(err) {
+			var filled client.Template
+			if filled, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{}); isGone(err) {
 				continue
 			}
+			warnOfKeptSpent(cmd, t.Pattern, filled.KeptSpent)
 			done["templates"] = append(done["templates"], t.Pattern)
 		}
 		if err != nil {
@@ -134,13 +138,15 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 	}
 	// The declared quotas must not wait for the names of 50,000 visitors.
 	for _, name := range slices.Concat(declared, others) {
-		if _, err := c.Refill(ctx, name, client.Refill{}); err == nil {
+		if filled, err := c.Refill(ctx, name, client.Refill{}); err == nil {
+			warnOfKeptSpent(cmd, name, filled.KeptSpent)
 			done["semaphores"] = append(done["semaphores"], name)
 		} else if !isGone(err) {
 			return err
 		}
 	}
 	slices.Sort(done["semaphores"])
+	out := cmd.OutOrStdout()
 	if r.JSON {
 		return cli.PrintJSON(out, done)
 	}
@@ -153,6 +159,20 @@ func refillAll(ctx context.Context, r *cli.Remote, out io.Writer, c *client.Clie
 	return nil
 }
 
+// warnOfKeptSpent says why the refill of a semaphore or a template has left quotas below their amount. kept may be nil.
+func warnOfKeptSpent(cmd *cobra.Command, name string, kept *client.KeptSpent) {
+	if kept == nil {
+		return
+	}
+	const text = "the data that survived the loss shows that %s had spent %s, which stays spent"
+	if len(kept.Common) > 0 {
+		cli.Warn(cmd, text, parse.Printable(name), formatAmounts(kept.Common))
+	}
+	if len(kept.Shares) > 0 {
+		cli.Warn(cmd, text, "the tenants of "+parse.Printable(name), formatAmounts(kept.Shares))
+	}
+}
+
 // isGone reports whether a refill has failed because its semaphore, its template or their budgets no longer exist.
 func isGone(err error) bool {
 	p, ok := errors.AsType[*client.Problem](err)
@@ -160,16 +180,15 @@ func isGone(err error) bool {
 		p.Field == "budget")
 }
 
-// warnOfEmptyNewNames warns if data was lost within the last hour. No refill reaches a name that does not exist yet,
-// unless it has a template.
+// warnOfEmptyNewNames warns if data was lost within the last hour. Call it if RefillNewNames has failed, as it does with
+// a token for only some semaphores, or under a leader that lacks the route.
 func warnOfEmptyNewNames(ctx context.Context, cmd *cobra.Command, c *client.Client) {
 	events, _ := c.Events(ctx, "") // A refill must not fail for its warning.
 	isRecentLoss := func(e client.Event) bool { return e.Type == "budgets_emptied" && time.Since(e.At) < time.Hour }
 	if slices.ContainsFunc(events, isRecentLoss) {
 		cli.Warn(cmd, "for an hour after the loss of data, "+
 			"a new name with a slow rate still starts empty unless it has a template; "+
-			"if callers name rates for new names, give those a template, and refill that template: "+
-			"see /docs/data-loss#a-rate-for-each-user")
+			"to end that, run this command with a token for all semaphores, once all servers are upgraded")
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -67,6 +68,7 @@ func newTemplatePut() *cobra.Command {
 		return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 			// This read is only for a warning. Its error is ignored, since the template may be new.
 			before, _ := c.Template(ctx, args[0])
+			ctx = callopt.WithCheck(ctx, callopt.CheckCosts)
 			after, err := c.PutTemplate(ctx, args[0], d, 0 /* ifRev: no condition */)
 			if err != nil {
 				return err
@@ -224,6 +226,7 @@ func newTemplateRefill() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			warnOfKeptSpent(cmd, pattern, t.KeptSpent)
 			return printTemplate(r, cmd, t)
 		})
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
@@ -232,7 +233,7 @@ func similarName(ctx context.Context, c *client.Client, name string) string {
 	bare := func(name string) string { return punctuation.ReplaceAllString(name, "") }
 	searched := 0
 	for s, err := range c.BriefSemaphores(ctx, "") {
-		if err == nil && s.Name != name && lint.Similar(bare(name), bare(s.Name)) {
+		if err == nil && s.Name != name && semaphore.Similar(bare(name), bare(s.Name)) {
 			return cmdline.Quote(s.Name)
 		}
 		searched++

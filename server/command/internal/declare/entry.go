@@ -227,6 +227,7 @@ func TemplateFor(templates []client.Template, name string) (best *client.Templat
 func (e *definitionEntry) put(
 	ctx context.Context, c *client.Client, d client.Definition, ifRev int64,
 ) (rev int64, err error) {
+	ctx = callopt.WithCheck(ctx, callopt.CheckNone) // One old typo must not leave a wiped cluster without definitions.
 	if ifRev == impossibleRev {
 		ctx = callopt.WithOnlyValidation(ctx)
 	}

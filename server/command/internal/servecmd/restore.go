@@ -211,8 +211,6 @@ func (s *storeOptions) restore(ctx context.Context, cfg quorum.RestoreConfig, ou
 	fmt.Fprintln(out, "leases with ttl=0 outlast the recovery pause: stop their holders unless `permitd ps` lists them")
 	fmt.Fprintln(out, "budgets and quotas start empty: `permitd refill --all` fills them")
 	fmt.Fprintln(out,
-		"for an hour, a new name starts empty if its caller names a slow rate: see /docs/data-loss#a-rate-for-each-user")
-	fmt.Fprintln(out,
 		"the signing secret is that of the restored data: if you have replaced it since, replace it again")
 	if restored.Salvaged {
 		fmt.Fprintln(out, "there was no sound copy, so semaphores and policies may be missing or wrong: check them, or import an export")

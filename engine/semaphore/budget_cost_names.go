@@ -1,0 +1,162 @@
+package semaphore
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/permitd/permitd/engine/internal/definition"
+)
+
+// This file deals with the names of costs that no budget counts. Such a name is no mistake in itself, because an
+// operator may have removed its budget, or may add it later. So it usually gets only a warning.
+//
+// But a request with the cost token=800 would pay 1 of the budget tokens. So a name is treated as misspelt if it
+// resembles a counted cost that the caller has left out. An acquire with such a name is refused. A release must free
+// its permits, so there the name is corrected.
+
+// checkCostNames refuses a request with a misspelt cost. A semaphore that only observes refuses nobody.
+func checkCostNames(semaphores []*semaphore, cost map[string]int64) *Error {
+	var misspelt, meant string
+	for name := range cost {
+		if isCounted(semaphores, name) || (meant != "" && name > misspelt) { // The error names the first by name.
+			continue
+		}
+		for _, sem := range semaphores {
+			if similar := sem.omittedCostLike(name, cost); similar != "" && !sem.def.ObserveOnly {
+				misspelt, meant = name, similar
+			}
+		}
+	}
+	if meant == "" {
+		return nil
+	}
+	return invalid("cost", "names %q, which no budget counts; did you mean %s?", misspelt, meant)
+}
+
+// withMeantNames returns used with an entry for each cost that it has misspelt. It does not change used.
+func withMeantNames(semaphores []*semaphore, used map[string]int64) map[string]int64 {
+	corrected := used
+	for name, n := range used {
+		if meant := meantCost(semaphores, used, name); meant != "" {
+			corrected = maps.Clone(corrected)
+			corrected[meant] = max(corrected[meant], n)
+		}
+	}
+	return corrected
+}
+
+// meantCost returns the cost for which name, a key of given, is probably a typing error. It returns "" if there is none.
+func meantCost(semaphores []*semaphore, given map[string]int64, name string) string {
+	if isCounted(semaphores, name) {
+		return ""
+	}
+	for _, sem := range semaphores {
+		if meant := sem.omittedCostLike(name, given); meant != "" {
+			return meant
+		}
+	}
+	return ""
+}
+
+func isCounted(semaphores []*semaphore, cost string) bool {
+	return slices.ContainsFunc(semaphores, func(sem *semaphore) bool { return slices.Contains(sem.costs(), cost) })
+}
+
+// omittedCostLike returns a cost of sem that is Similar to name and missing from given, or "".
+func (sem *semaphore) omittedCostLike(name string, given map[string]int64) string {
+	for _, counted := range sem.costs() {
+		if _, isGiven := given[counted]; !isGiven && Similar(name, counted) {
+			return counted
+		}
+	}
+	return ""
+}
+
+// unknownCosts returns a warning for each name that no budget of the semaphores counts.
+func unknownCosts(field string, semaphores []*semaphore, cost map[string]int64) (warnings []string) {
+	var unknown []string
+	for name := range cost {
+		if !isCounted(semaphores, name) {
+			unknown = append(unknown, name)
+		}
+	}
+	if unknown == nil {
+		return nil
+	}
+	slices.Sort(unknown)
+	reason := knownCosts(semaphores)
+	if len(semaphores) == 1 && semaphores[0].hasCallersRate() {
+		reason += semaphores[0].declarationAdvice(unknown, cost)
+	}
+	for _, name := range unknown {
+		outcome := "is ignored"
+		if meant := meantCost(semaphores, cost, name); meant != "" && field == "used" {
+			outcome = "counts as " + meant
+		}
+		warnings = append(warnings, fmt.Sprintf("%s %q %s: %s", field, name, outcome, reason))
+	}
+	return warnings
+}
+
+// costs returns the names of the costs that the budgets of a semaphore and of its shares count.
+func (sem *semaphore) costs() []string {
+	if sem.shared != nil {
+		return sem.shared.Costs
+	}
+	if sem.ownCosts == nil {
+		sem.ownCosts = definition.CostsOf(&sem.def)
+	}
+	return sem.ownCosts
+}
+
+// knownCosts returns the part of a warning that lists the costs which the semaphores count.
+func knownCosts(semaphores []*semaphore) string {
+	var labels []string
+	known := map[string]bool{}
+	for _, sem := range semaphores {
+		labels = append(labels, sem.label())
+		for _, cost := range sem.costs() {
+			known[cost] = true
+		}
+	}
+	if len(known) == 0 {
+		return "there are no budgets in " + strings.Join(labels, ", ")
+	}
+	costs := slices.Sorted(maps.Keys(known))
+	return fmt.Sprintf("the budgets of %s count %s", strings.Join(labels, ", "), strings.Join(costs, ", "))
+}
+
+// Similar reports whether one name looks like a typing error for the other, as Tokens, token and tokesn do for tokens.
+// A different letter or digit does not count, because rpm and tpm, or gpt45 and gpt54, are different on purpose.
+func Similar(a, b string) bool {
+	a, b = strings.ToLower(a), strings.ToLower(b)
+	return a == b || swapsLetter(a, b) || lacksLetter(a, b) || lacksLetter(b, a)
+}
+
+// swapsLetter reports whether b is a with one letter moved before its left neighbour.
+func swapsLetter(a, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := 1; i < len(a); i++ {
+		swapped := a[:i-1] + a[i:i+1] + a[i-1:i] + a[i+1:]
+		if unicode.IsLetter(rune(a[i])) && swapped == b {
+			return true
+		}
+	}
+	return false
+}
+
+// lacksLetter reports whether short is long without one of its letters.
+func lacksLetter(short, long string) bool {
+	for i, r := range long {
+		if unicode.IsLetter(r) && short == long[:i]+long[i+utf8.RuneLen(r):] {
+			return true
+		}
+	}
+	return false
+}
