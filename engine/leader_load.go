@@ -47,8 +47,8 @@ func (l *leader) load() error {
 	if l.values[quorum.KeyIncomplete] != "" { // A cold start or a restore may have lost committed changes.
 		l.state.EmptyBudgets()
 		l.cfg.Log.Warn("recent grants may be lost, so all budgets are emptied: rates refill by themselves, " +
-			"but quotas stay empty until their next window or `permitd refill --all`, " +
-			"which keeps what they are known to have spent")
+			"but quotas stay empty until their next window or a refill, " +
+			"which keeps what they are known to have spent; `permitd ls` and `permitd template ls` show which are empty")
 		if l.cfg.Emptied != nil {
 			l.cfg.Emptied()
 		}

@@ -199,7 +199,7 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 			"daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]")
 	add("share-budget", f.shareEntrySetter(readBudget, "tokens=200k/1m"),
 		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others")
-	add("share-quota", f.shareEntrySetter(readQuota, "daily=5M/day"),
+	add("share-quota", f.shareEntrySetter(readQuota, "calls=5M/day"),
 		"`TENANT:NAME=N/PERIOD` is the same for --quota")
 }
 
@@ -238,7 +238,7 @@ func readQuota(text string) (any, error) {
 	count, per, _ := strings.Cut(parts[0], "/")
 	amount, err := parse.Amount(count)
 	if err != nil || per == "" {
-		return nil, errors.New("write NAME=N/hour, /day or /month without separators in N, such as daily=5M/day")
+		return nil, errors.New("write NAME=N/hour, /day or /month without separators in N, such as calls=5M/day")
 	}
 	quota := map[string]any{"quota": amount, "per": strings.TrimSpace(per)}
 	return withOptions(quota, parts[1:], "zone", "debt_max", "counts")
