@@ -434,8 +434,13 @@ func openAfterKill(t *testing.T, r released.Release) {
 		}
 		c.exchange(`{"type":"attach","ref":"1","semaphore":"rate","lease":"`+timed+`"}`, "granted").
 			has(t, "ttl_ms=3.6e+06")
-		c.exchange(`{"type":"renew","ref":"2","lease":"`+timed+`"}`, "renewed")
-		c.exchange(`{"type":"release","ref":"3","lease":"`+timed+`"}`, "released")
+		if r.Format == 1 { // Its lease strings are valid only together with the semaphore's name.
+			s.expect(200, "POST "+semaphores+"rate/renew", "lease="+timed)
+			s.expect(200, "POST "+semaphores+"rate/release", "lease="+timed)
+		} else {
+			c.exchange(`{"type":"renew","ref":"2","lease":"`+timed+`"}`, "renewed")
+			c.exchange(`{"type":"release","ref":"3","lease":"`+timed+`"}`, "released")
+		}
 		s.kill()
 		start(t, current, data.flags(oldServersStopped)...).expect(200, "GET "+semaphores+"rate", "").
 			has(t, "status.in_use=0", "status.cooling=2")

@@ -300,7 +300,7 @@ func TestTheLastReleasesPolicyModulesDecideAsBefore(t *testing.T) {
 	source := released.Last.NeedSource(t)
 	for _, language := range []string{"c", "rust", "assemblyscript"} {
 		module := filepath.Join(source, "policies/guests", language, "gold.wasm")
-		flatten(run(t, 0, current, "policy", "eval", module, "-n3", "--json")).has(t, "weight=6", "ttl_ms=5000")
+		flatten(run(t, 0, current, "policy", "eval", module, "--permits=3", "--json")).has(t, "weight=6", "ttl_ms=5000")
 	}
 }
 

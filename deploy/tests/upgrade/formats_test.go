@@ -2,10 +2,12 @@ package upgrade_test
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // fromOlderFormats runs a test with the programs of the oldest and the newest format that a leader converts.
@@ -62,7 +64,7 @@ func TestARollingUpgradeConvertsWhatTheLastReleaseServedInAnOlderFormat(t *testi
 	})
 }
 
-func TestTheEmbeddedStoreUpgradesByItselfAndKeepsACopy(t *testing.T) {
+func TestTheEmbeddedStoreUpgradesByItselfOnceItHasSavedACopy(t *testing.T) {
 	fromOlderFormats(t, upgradeEmbedded)
 }
 
@@ -71,13 +73,18 @@ func upgradeEmbedded(t *testing.T, previous string, format int) {
 	s := newServer(t)
 	s.restart(previous, "--data", dir)
 	lease := grant(t, connect(t, s.URL), "before")
+	s.stop()
+	oldCopy := filepath.Join(dir, fmt.Sprint("permitd.db.format", format))
+	testenv.NoError(t, os.MkdirAll(filepath.Join(oldCopy, "in the way"), 0o700))
+	expect(t, exitConfig, "without first saving a copy", "serve", "--listen", "127.0.0.1:0", "--data", dir)
+	testenv.NoError(t, os.RemoveAll(oldCopy))
+
 	s.restart(current, "--data", dir)
 	expect(t, 0, "storage format 6", "upgrade", "status", "--url", s.URL)
 	s.assertHolds(lease)
 	grant(t, connect(t, s.URL), "after")
 	s.assertLockedOut(previous, "--data", dir)
 
-	oldCopy := filepath.Join(dir, fmt.Sprint("permitd.db.format", format))
 	expect(t, 0, "nothing is granted for 1h", "restore", oldCopy, "--data", dir)
 	s.restart(previous, "--data", dir)
 	s.assertHolds(lease)
