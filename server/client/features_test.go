@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -26,9 +27,8 @@ func checkTooOld(t *testing.T, call string, err error, reason string) {
 	}
 }
 
-// announcing is a server that sends a welcome with these features. It passes the first message of each connection to
-// heard, or "" if the client closes the connection without one.
-func announcing(features []string, heard chan<- string) http.HandlerFunc {
+// announcing is a server with these features in its welcome. It passes the first message of each connection to heard.
+func announcing(features []string, heard func(text []byte)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ws, err := new(websocket.Upgrader).Upgrade(w, r, nil)
 		if err != nil {
@@ -36,8 +36,9 @@ func announcing(features []string, heard chan<- string) http.HandlerFunc {
 		}
 		defer func() { _ = ws.Close() }()
 		_ = ws.WriteJSON(map[string]any{"type": "welcome", "features": features}) // The call shows a failure.
-		_, text, _ := ws.ReadMessage()
-		heard <- string(text)
+		if _, text, err := ws.ReadMessage(); err == nil {
+			heard(text)
+		}
 	}
 }
 
@@ -48,27 +49,24 @@ func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 	for i, missing := range required {
 		t.Run(missing, func(t *testing.T) {
 			t.Parallel()
-			heard := make(chan string, 10)
+			ctx, cancel := context.WithCancelCause(t.Context())
+			defer cancel(nil)
+			heard := func(text []byte) { cancel(fmt.Errorf("the server got %s", text)) }
 			c := connect(t, mock(t, announcing(slices.Delete(slices.Clone(required), i, i+1), heard)))
 			request := client.Request{Rate: "5/m", Cost: map[string]int64{"tokens": 9}}
 
-			_, acquireErr := c.Acquire(t.Context(), "db", request)
-			_, consumeErr := c.Consume(t.Context(), "db", request)
+			_, acquireErr := c.Acquire(ctx, "db", request)
+			_, consumeErr := c.Consume(ctx, "db", request)
 
 			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.22 or later")
 			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.22 or later")
-			for range 2 {
-				if text := <-heard; text != "" {
-					t.Errorf("the server got %s, want no message", text)
-				}
-			}
 		})
 	}
 }
 
 func TestAServerThatIsTooOldIsSkippedForAnother(t *testing.T) {
 	t.Parallel()
-	list := mock(t, announcing(nil, make(chan string, 10))) + "," + start(t).addr
+	list := mock(t, announcing(nil, func([]byte) {})) + "," + start(t).addr
 
 	acquire(t, connect(t, list), "db", client.Request{Limit: 1, Wait: client.NoWait})
 }
