@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -103,8 +104,7 @@ func TestFlagsHaveTwinsInTheEnvironment(t *testing.T) {
 // A server that ignored such a variable would silently run with other limits than its operator has set.
 func TestServeRefusesTheVariableOfARemovedFlag(t *testing.T) {
 	for _, name := range []string{
-		"PERMITD_NODE_TIMEOUT", "PERMITD_MAX_REQUESTS", "PERMITD_MAX_CONNECTIONS", "PERMITD_METRICS_SEMAPHORES",
-		"PERMITD_WASM_ENGINE",
+		"PERMITD_NODE_TIMEOUT", "PERMITD_MAX_REQUESTS", "PERMITD_METRICS_SEMAPHORES", "PERMITD_WASM_ENGINE",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, "1")
@@ -113,6 +113,20 @@ func TestServeRefusesTheVariableOfARemovedFlag(t *testing.T) {
 
 			got.expectStderr(t, "serve", 78, "unknown variable "+name)
 		})
+	}
+}
+
+func TestMaxConnectionsSetsTheServersLimitOfConnections(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory, "--max-connections", "77")
+
+	response, err := testenv.HTTP.Get(url + "/metrics")
+	testenv.NoError(t, err)
+	metrics, err := io.ReadAll(response.Body)
+	testenv.NoError(t, errors.Join(err, response.Body.Close()))
+
+	if want := `permitd_quota_limit{resource="connections"} 77`; !strings.Contains(string(metrics), want) {
+		t.Errorf("the metrics lack %s:\n%s", want, metrics)
 	}
 }
 

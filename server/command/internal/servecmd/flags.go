@@ -39,6 +39,7 @@ type serveOptions struct {
 	pauseMaxGiven bool
 
 	maxSemaphores     int
+	maxConnections    int
 	declare           string
 	declareLower      bool
 	logRequests       bool
@@ -120,6 +121,8 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 		"let --declare lower limits, too")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000,
 		"how many semaphores callers may create by asking for them")
+	flags.IntVar(&s.maxConnections, "max-connections", 0,
+		"how many connections this server accepts (default 20000, or fewer with little memory)")
 	flags.BoolVar(&s.logRequests, "log-requests", false,
 		"log each request, except health checks")
 	flags.BoolVar(&s.logLeases, "log-leases", false,
@@ -166,6 +169,7 @@ func (s *serveOptions) validate(flags *pflag.FlagSet) error {
 	check(s.logFormat == "text" || s.logFormat == "json", "--log-format must be text or json, not %q", s.logFormat)
 	check(s.declare != "" || !s.declareLower, "--declare-lower needs --declare")
 	check(s.maxSemaphores > 0, "--max-semaphores must be at least 1")
+	check(s.maxConnections >= 0, "--max-connections must not be negative")
 	for _, host := range s.hosts {
 		check(host != "" && !strings.ContainsAny(host, "/*: "),
 			"--allow-host %q: give a plain name, without a port", host)
@@ -181,15 +185,16 @@ func (s *serveOptions) validate(flags *pflag.FlagSet) error {
 // serverConfig returns the part of the configuration that needs neither files nor the store.
 func (s *serveOptions) serverConfig(log *slog.Logger, memoryLimit int) (cfg server.Config, err error) {
 	cfg = server.Config{
-		Version:      s.version,
-		Log:          log,
-		LocalOnly:    !s.insecure && s.tokens == "",
-		AllowHosts:   s.hosts,
-		AllowOrigins: s.origins,
-		Web:          web.Handler(),
-		LogRequests:  s.logRequests,
-		MemoryLimit:  memoryLimit,
-		Engine:       engine.Config{Durable: s.durable, MaxSemaphores: s.maxSemaphores},
+		Version:        s.version,
+		Log:            log,
+		LocalOnly:      !s.insecure && s.tokens == "",
+		AllowHosts:     s.hosts,
+		AllowOrigins:   s.origins,
+		Web:            web.Handler(),
+		LogRequests:    s.logRequests,
+		MemoryLimit:    memoryLimit,
+		MaxConnections: s.maxConnections,
+		Engine:         engine.Config{Durable: s.durable, MaxSemaphores: s.maxSemaphores},
 	}
 	if s.pauseMaxGiven {
 		cfg.Engine.RecoveryPauseMax = &s.pauseMax
