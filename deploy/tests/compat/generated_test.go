@@ -10,8 +10,8 @@ import (
 	"github.com/permitd/permitd/openapi"
 )
 
-// testdata/generated uses a Go client that OpenAPI Generator has made, and fails if a call goes wrong. The last release's
-// server refuses a field that it does not know, so the client must send no field that its user has not set.
+// testdata/generated uses a Go client that OpenAPI Generator has made, and fails if a call goes wrong. The last
+// release's server refuses a field that it does not know, so the client must send no field that its user has not set.
 func TestAGeneratedClientDeclaresAcquiresEditsIsRefusedAndReleases(t *testing.T) {
 	t.Parallel()
 	last := released.Last.NeedProgram(t)

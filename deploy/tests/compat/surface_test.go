@@ -237,7 +237,8 @@ func TestAnswersMessagesAndMetricsHaveAllThatTheLastReleaseHad(t *testing.T) {
 	was := tour(start(t, released.Last.NeedProgram(t), "--data=:memory:")).shape()
 	is := tour(start(t, current, "--data=:memory:")).shape()
 
-	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(was)), func(field string) bool { return was[field] == is[field] })
+	unchanged := func(field string) bool { return was[field] == is[field] }
+	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(was)), unchanged)
 	for line := range strings.Lines(readFile(removedFile)) {
 		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
 			changed = slices.DeleteFunc(changed, regexp.MustCompile(line).MatchString)
@@ -253,8 +254,8 @@ var (
 	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) +[A-Z0-9]`)
 )
 
-// The test walks through the help texts of the last release. It gives each of today's commands all flags that the command
-// had, with sample values. --help makes the command parse them and do nothing.
+// The test walks through the help texts of the last release. It gives each of today's commands all flags that the
+// command had, with sample values. --help makes the command parse them and do nothing.
 func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
 	t.Parallel()
 	samples := map[string]string{ // by type, or by flag

@@ -108,7 +108,8 @@ func TestAKilledServerKeepsItsLeasesAndItsFileAloneIsOnlyABackup(t *testing.T) {
 func TestDamageOnRedisIsRepairedWhileThereIsASoundCopy(t *testing.T) {
 	t.Parallel()
 	for name, release := range map[string]released.Release{
-		"format 2": released.Format2, "format 5": released.Format5, "the last release": released.Last, "this release": {},
+		"format 2": released.Format2, "format 5": released.Format5,
+		"the last release": released.Last, "this release": {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
