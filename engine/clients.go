@@ -63,8 +63,8 @@ type clients struct {
 	sawPause bool
 	// leaseCheck is nil unless checkLeases is under way, and is closed when that check ends.
 	leaseCheck chan struct{}
-	// recoveryPauseEnd is the end of the leader's recovery pause, from the answer to the last ping.
-	recoveryPauseEnd time.Duration
+	// pauses is what holds back the leader's grants, from the answer to the last ping.
+	pauses pauses
 	// lastCommandSeq is the number of the last command.
 	lastCommandSeq int64
 	// disconnectSeq is what lastCommandSeq was when link last became nil.
@@ -355,7 +355,7 @@ func (c *clients) handleAnswers(term int64, answers []answer) {
 		}
 		c.leaderClock.update(sent.lastSent, now, a.Clock)
 		if sent.command.Ping {
-			c.recoveryPauseEnd = a.RestsUntil
+			c.pauses = pausesIn(a)
 		}
 		if a.Waiting == nil {
 			c.committedClock = c.leaderClock

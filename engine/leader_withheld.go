@@ -14,11 +14,16 @@ const withheldRetry = 250 * time.Millisecond
 
 // withhold keeps an acquire for retryWithheld. It reports whether the client has been sent a Waiting before.
 func (l *leader) withhold(now time.Duration, r *pendingAcquire) (alreadyNotified bool) {
-	l.withheld = append(l.withheld, r)
-	l.retryAt = min(l.retryAt, now+withheldRetry)
+	l.retryLater(now, r)
 	alreadyNotified = r.withheld
 	r.withheld = true
 	return alreadyNotified
+}
+
+// retryLater keeps an acquire for retryWithheld.
+func (l *leader) retryLater(now time.Duration, r *pendingAcquire) {
+	l.withheld = append(l.withheld, r)
+	l.retryAt = min(l.retryAt, now+withheldRetry)
 }
 
 // retryWithheld retries the acquires in the order of their arrival, so that of two acquires with the same key, the

@@ -15,9 +15,7 @@ type health struct {
 	Status string `json:"status"`
 	// The server's release.
 	Version string `json:"version,omitempty"`
-	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
-	// meanwhile.
-	RestingMS int64 `json:"resting_ms,omitempty"`
+	api.Recovery
 	// Whether the server has been ready at any time since it started. Only `/healthz` reports it.
 	WasReady bool `json:"was_ready,omitempty"`
 }
@@ -47,10 +45,10 @@ func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status strin
 		return httpio.SendText(w, "%s", status)
 	}
 	return httpio.SendJSON(w, http.StatusOK, health{
-		Status:    status,
-		Version:   s.cfg.Version,
-		RestingMS: s.engine.Resting().Milliseconds(),
-		WasReady:  status == "ok" && s.wasReady.Load(),
+		Status:   status,
+		Version:  s.cfg.Version,
+		Recovery: api.RecoveryOf(s.engine.Recovery()),
+		WasReady: status == "ok" && s.wasReady.Load(),
 	})
 }
 

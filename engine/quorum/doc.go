@@ -16,6 +16,7 @@
 //	link      how batches reach one node, and that node's status
 //	election  when an election begins and how it runs; its decisions are pure functions in internal/election
 //	loss      the recovery from data loss, and when its pause is skipped
+//	stop      how a clean stop is recorded, so that a restart of the nodes keeps the budgets
 //	checksum  how a damaged state is found
 //	move      moving or renaming a cluster, also when a server starts
 //

@@ -47,6 +47,7 @@ type output struct {
 type nodeLoss struct {
 	node     nodeID
 	restarts bool
+	fromDisk bool // fromDisk says that the node restarts from what it has saved, and not from snapshot.
 	snapshot nodeID
 }
 
@@ -136,9 +137,12 @@ func (c *cache) lose(loss nodeLoss) nodeID {
 		return id
 	}
 	c.nodeStates[loss.node].saved.restore()
-	if loss.restarts {
+	switch {
+	case loss.fromDisk:
+		c.memory.Reboot()
+	case loss.restarts:
 		c.memory.Restart(c.nodeStates[loss.snapshot].snapshot)
-	} else {
+	default:
 		c.memory.Forget()
 	}
 	id = c.saveNode()

@@ -29,6 +29,8 @@ var neededRules = map[string]string{
 	"a node that is out joins before the votes are confirmed or not at all": "three nodes and two elections",
 
 	"a cold start stores the longest TTL": "one node and a third replica between two losses",
+
+	"a node that has saved since the stop saves again": "one node and clean stops",
 }
 
 // skipConfirmation counts each vote as confirmed without asking the node. The rule's own condition is in

@@ -2,7 +2,7 @@
 
 package quorum
 
-// This file has the two promises that the model check (model_test.go) tests in each world, or state of the cluster. Any
+// This file has the promises that the model check (model_test.go) tests in each world, or state of the cluster. Any
 // leader may grant a lease of an hour, once, at any moment. From its commit on, every leader that lacks the lease tries
 // in every world to grant its permit again. That must never be committed.
 //
@@ -12,6 +12,7 @@ package quorum
 const (
 	promiseToKeep  = "a committed batch survives while a quorum keeps its data"
 	promiseToPause = "after a loss of data, nobody grants before the forgotten leases have expired"
+	promiseToOwe   = "a cold start that keeps the budgets has every committed charge"
 )
 
 // duties is what the cluster owes the holder of the lease, by web/docs/guarantees.md. No replica can read it.
@@ -24,6 +25,8 @@ type duties struct {
 	excused bool
 	// owesLatePause is set if the excuse ends when the replica that granted the lease comes back.
 	owesLatePause bool
+	// forgotCharge is set once a cold start has kept the budgets, although it lacks the lease.
+	forgotCharge bool
 	// reported[candidate][other] has the nodes that the other replica, which knew of the lease, has polled during the
 	// second that the candidate waits for reports.
 	reported [replicasMax][replicasMax]nodeSet
@@ -48,6 +51,9 @@ func (m *model) updateDuties(w *world, s step, e event) {
 	case campaign:
 		d.reported[s.replica] = [replicasMax]nodeSet{}
 	case takeOver:
+		if e == keptBudgets && m.leaseIsCommitted(w) && !r.hasLease {
+			d.forgotCharge = true
+		}
 		if e != noEvent && e != failover && d.quorumLost {
 			m.judgeColdStart(w, s.replica, e)
 		}
@@ -68,7 +74,7 @@ func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
 		d.owesLatePause = true
 	}
 	// If the nodes kept older data, a replica that comes back need not notice the loss.
-	if e == coldStart {
+	if e == coldStart || e == keptBudgets {
 		d.owesLatePause = false
 	}
 }
@@ -105,6 +111,9 @@ func respectsLease(w *world, r *replicaState) bool {
 
 // brokenPromise returns the promise that a world breaks and the leader that can grant the permit again, or "".
 func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
+	if w.duties.forgotCharge {
+		return promiseToOwe, 0
+	}
 	if !m.leaseIsCommitted(w) || w.duties.excused {
 		return "", 0
 	}
@@ -134,6 +143,9 @@ func (m *model) canGrantAgain(w world, leader uint8) bool {
 // isSettled reports that no later world can break a promise, so the search need not go on. Either the loss is excused
 // for good, or no new reign will begin and the present ones cannot disagree about the lease.
 func (m *model) isSettled(w *world) bool {
+	if w.duties.forgotCharge {
+		return false
+	}
 	excuseCanEnd := m.comebacks && w.duties.owesLatePause
 	if w.duties.excused && !excuseCanEnd {
 		return true

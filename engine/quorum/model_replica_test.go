@@ -46,6 +46,7 @@ type notes struct {
 	sawLease     bool
 	grantedLease bool // grantedLease is set once the replica has committed the lease.
 	grantedAgain bool // grantedAgain is set once the replica has committed a second lease.
+	stopped      bool // stopped is set once the replica has made the last batch of a clean stop.
 }
 
 type queuedCall struct {
@@ -66,6 +67,7 @@ type replicaState struct {
 	serves       bool    // serves is set if its reign takes requests.
 	hasLease     bool    // hasLease is set if the state of its reign has the lease.
 	pauses       bool    // pauses is set if its reign grants nothing until the lease has expired.
+	awaitsSave   bool    // awaitsSave is set if its reign may not charge a quota yet.
 	recoveries   []Skip  // recoveries has the losses and pauses that the replica knows of.
 }
 
@@ -145,6 +147,9 @@ func (d *driver) do(s step) {
 		d.await(awaitingConfirmations, getConfirmation)
 	case stepDown:
 		r.reign.end("a timeout")
+	case stopCleanly:
+		r.reign.resign(nil)
+		d.stopped = true
 	case grant:
 		r.reign.Write([]Entry{
 			{Key: keyLease, Value: "held"}, {Key: KeyLongest, Value: formatMillis(leaseTTL)},
@@ -219,6 +224,8 @@ func (d *driver) takeOver(readState func()) event {
 		return noEvent
 	case plan.SkipsPause:
 		return skippedPause
+	case plan.Lost && r.history.state[KeyIncomplete] == "":
+		return keptBudgets
 	case plan.Lost:
 		return coldStart
 	case plan.Cold:
@@ -302,6 +309,7 @@ func (d *driver) save(hashes replicaHashes) *replicaState {
 	}
 	if r.reign != nil {
 		s.hasLease = r.history.state[keyLease] != ""
+		s.awaitsSave = r.reign.AwaitsSave() != nil
 		s.pauses = r.reign.RestsUntil() >= leaseTTL
 	}
 	return s

@@ -85,8 +85,9 @@ func (m *model) narrate(w world, steps []step) string {
 		}
 		lines = append(lines, line)
 	}
-	_, leader := m.brokenPromise(&w)
-	lines = append(lines, replicaName(leader)+" lacks the lease, grants its permit again, and commits that.")
+	if promise, leader := m.brokenPromise(&w); promise != promiseToOwe {
+		lines = append(lines, replicaName(leader)+" lacks the lease, grants its permit again, and commits that.")
+	}
 	var text strings.Builder
 	for i, line := range lines {
 		fmt.Fprintf(&text, "%2d. %s\n", i, line)
@@ -112,6 +113,8 @@ func (m *model) describe(before, after *world, s step, termZero int64) string {
 		return name + " stops waiting for reports, and asks for confirmation."
 	case stepDown:
 		return name + " steps down."
+	case stopCleanly:
+		return name + " makes its last batch, and stops."
 	case grant:
 		return name + " makes a batch with a lease of an hour."
 	case comeBack:

@@ -14,7 +14,8 @@ import (
 // The model check tries every order of the steps of real replicas and nodes. It is a bounded check, and no proof.
 // modelCases has the bounds: up to three nodes, three replicas, two elections after the first, two losses of data, and
 // one lease. Any replica may campaign at any moment, and one that takes no more steps has crashed or is cut off.
-// Two promises must hold: the lease survives while a quorum keeps its data, and otherwise grants pause for its TTL.
+// Three promises must hold. The lease survives while a quorum keeps its data, and otherwise grants pause for its TTL.
+// And a cold start that keeps the budgets has the lease, which also stands for a charge of a quota.
 //
 // The check leaves these things to the simulations and the other tests:
 //
@@ -23,6 +24,7 @@ import (
 //     restart. A poll with its report is one step, and so is a whole reload.
 //   - Replica.campaign itself. The check has a copy of its order, in which checking the confirmations and reading the
 //     state are one step, and which skips Replica.awaitPeers.
+//   - Saves that take time or fail, and the floor of the pause, which is too short for the lease.
 //   - DNS, and so a node whose address leads to two servers.
 //   - Damage to a stored state, and nodes that are declared durable.
 //   - Lua. The nodes are of the kind Memory, which nodetest holds to the same rules as Redis.
@@ -67,6 +69,9 @@ type bounds struct {
 	quorumKeepsData bool
 	// restarts lets nodes restart from snapshots that they took at any moment. Otherwise they are only emptied.
 	restarts bool
+	// stops counts how often a leader stops cleanly. If it is above 0, the nodes are like a default Redis instead. They
+	// save once by themselves and whenever a leader asks, and a loss restarts all of them from their last snapshots.
+	stops uint8
 }
 
 const unlimited = math.MaxUint8
@@ -145,6 +150,13 @@ var modelCases = []struct {
 		},
 		reaches: []event{firstStart, coldStart, skippedPause},
 	},
+	{
+		name: "one node and clean stops",
+		bounds: bounds{
+			nodes: 1, replicas: 3, elections: 2, electionsEach: 1, polls: 2, losses: 2, stops: 2,
+		},
+		reaches: []event{failover, coldStart, keptBudgets},
+	},
 }
 
 func TestModel(t *testing.T) {
@@ -172,7 +184,7 @@ func TestModel(t *testing.T) {
 				if passed := time.Since(began); passed != 0 {
 					t.Errorf("%v passed during the search, want time to stand still: a step has waited", passed)
 				}
-				t.Logf("both promises hold in all %d states (%d states of replicas, %d steps of the real code)",
+				t.Logf("the promises hold in all %d states (%d states of replicas, %d steps of the real code)",
 					worlds, len(m.replicaStates), len(m.outputs))
 			})
 		})

@@ -39,6 +39,7 @@ const (
 	countVotes
 	endWait // A candidate stops waiting for the other replicas' reports of lost leases.
 	stepDown
+	stopCleanly
 	grant
 	grantAgain // A leader grants the lease's permit a second time, which must never commit.
 
@@ -74,6 +75,7 @@ const (
 	coldStart
 	skippedPause
 	latePause
+	keptBudgets
 	restartFromSnapshot
 )
 
@@ -84,6 +86,7 @@ func (e event) String() string {
 		coldStart:           "a cold start after a loss",
 		skippedPause:        "a cold start that skips the pause",
 		latePause:           "a late pause",
+		keptBudgets:         "a cold start that keeps the budgets",
 		restartFromSnapshot: "a restart from a snapshot",
 	}[e]
 }
@@ -102,6 +105,7 @@ type world struct {
 	campaigns [replicasMax]uint8
 	losses    uint8
 	polls     uint8
+	stops     uint8
 
 	// Nobody else can see that a replica has ended its wait or made a batch. So that step may as well come right before
 	// the replica's next one, and the search tries no other order. While hasTurn is set, turn is the index of the
@@ -157,6 +161,10 @@ func (m *model) start() (w world) {
 	if m.follower {
 		pollAll(b)
 	}
+	if m.stops > 0 {
+		m.saveToDisks(&w)
+		pollAll(a)
+	}
 	return w
 }
 
@@ -178,8 +186,11 @@ func (m *model) steps(steps []step, w *world) []step {
 	if w.losses == m.losses {
 		return steps
 	}
-	if m.restarts && !w.hasSnapshots {
+	if (m.restarts || m.stops > 0) && !w.hasSnapshots {
 		steps = append(steps, step{action: takeSnapshots})
+	}
+	if m.stops > 0 {
+		return append(steps, step{action: restartNodes, nodes: 1<<m.nodes - 1})
 	}
 	for nodes := nodeSet(1); nodes < 1<<m.nodes; nodes++ {
 		if m.quorumKeepsData && !m.isQuorum(m.intactNodes(w)&^nodes) {
@@ -197,6 +208,12 @@ func (m *model) steps(steps []step, w *world) []step {
 func (m *model) replicaSteps(steps []step, w *world, i uint8) []step {
 	r := m.replica(w, i)
 	steps = append(steps, r.ready...)
+	if r.stopped { // All that is left is to write its last batch.
+		return steps
+	}
+	if r.serves && r.stage == notCampaigning && w.stops < m.stops {
+		steps = append(steps, step{action: stopCleanly, replica: i})
+	}
 
 	// Once the elections are over, a poll has nobody to inform. But a leader may still connect, and get a late vote.
 	electing := !m.electionsAreOver(w)
@@ -217,7 +234,7 @@ func (m *model) replicaSteps(steps []step, w *world, i uint8) []step {
 	if m.stepDowns && r.reignTerm != 0 && r.stage != notCampaigning {
 		steps = append(steps, step{action: stepDown, replica: i})
 	}
-	if r.serves && !w.duties.leaseWritten {
+	if r.serves && !r.awaitsSave && !w.duties.leaseWritten {
 		steps = append(steps, step{action: grant, replica: i})
 	}
 	return steps
@@ -283,8 +300,15 @@ func (m *model) isInCharge(w *world, i uint8) bool {
 func (m *model) apply(w *world, s step) (e event) {
 	switch s.action {
 	case takeSnapshots:
-		w.snapshots = w.nodes
 		w.hasSnapshots = true
+		if m.stops > 0 {
+			m.saveToDisks(w)
+		} else {
+			w.snapshots = w.nodes
+		}
+	case stopCleanly:
+		w.stops++
+		e = m.runReplica(w, s)
 	case emptyNodes, restartNodes:
 		e = m.loseData(w, s)
 	case comeBack:
@@ -328,6 +352,15 @@ func (m *model) runReplica(w *world, s step) event {
 	return out.event
 }
 
+// saveToDisks lets all nodes save, as a default Redis does by itself.
+func (m *model) saveToDisks(w *world) {
+	for n := range m.nodes {
+		m.node(w, n).saved.restore()
+		m.memory.Save()
+		w.nodes[n] = m.saveNode()
+	}
+}
+
 // loseData empties nodes while their connections go on, as FLUSHALL does, or restarts them from their snapshots.
 func (m *model) loseData(w *world, s step) (e event) {
 	for n := range m.nodes {
@@ -339,7 +372,7 @@ func (m *model) loseData(w *world, s step) (e event) {
 			continue
 		}
 		e = restartFromSnapshot
-		w.nodes[n] = m.lose(nodeLoss{node: w.nodes[n], restarts: true, snapshot: w.snapshots[n]})
+		w.nodes[n] = m.lose(nodeLoss{node: w.nodes[n], restarts: true, fromDisk: m.stops > 0, snapshot: w.snapshots[n]})
 		for i := range m.replicas {
 			if m.replica(w, i).connected.has(n) {
 				w.broken[i].add(n)

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type Memory struct {
 	run   int // run counts the starts of the node.
 	conns int // conns counts the open connections of this run.
 	kept  Snapshot
+	disk  *Snapshot // disk is the last snapshot that was saved, or nil.
+	saves int       // saves counts those snapshots.
 }
 
 // Snapshot is what a Memory kept at some time, to restart it with.
@@ -52,6 +55,11 @@ func (m *Memory) Name() string { return m.name }
 func (m *Memory) Snapshot() Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	return m.snapshot()
+}
+
+// snapshot is Snapshot with mu held.
+func (m *Memory) snapshot() Snapshot {
 	s := m.kept
 	s.state = maps.Clone(s.state)
 	s.loading = maps.Clone(s.loading)
@@ -70,6 +78,27 @@ func (m *Memory) Restart(with Snapshot) {
 	if m.kept.state == nil {
 		m.kept.state = map[string]string{}
 	}
+}
+
+// Save saves a snapshot for Reboot. From then on the node is like a default Redis, which a leader can ask to save.
+func (m *Memory) Save() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.save()
+}
+
+// save is Save with mu held.
+func (m *Memory) save() {
+	m.disk = new(m.snapshot())
+	m.saves++
+}
+
+// Reboot restarts the node from the last snapshot that was saved, as after a power cut.
+func (m *Memory) Reboot() {
+	m.mu.Lock()
+	disk := cmp.Or(m.disk, &Snapshot{})
+	m.mu.Unlock()
+	m.Restart(*disk)
 }
 
 // Forget empties the node while it runs, as FLUSHALL does.
@@ -152,7 +181,7 @@ func (c *memoryConn) Record(ctx context.Context) (Record, error) {
 }
 
 func (c *memoryConn) record(stored *Snapshot) Record {
-	return Record{
+	record := Record{
 		Cluster:   stored.cluster,
 		Remembers: c.isIntact(stored),
 		NeverUsed: c.neverUsed,
@@ -167,6 +196,22 @@ func (c *memoryConn) record(stored *Snapshot) Record {
 		Original:  stored.promisedRun == c.run,
 		Report:    stored.report,
 	}
+	if m := c.node; m.disk != nil {
+		record.AttestsStop = true
+		record.Saves = fmt.Sprintf("%s:%d:%d", m.name, m.run, m.saves)
+	}
+	return record
+}
+
+// Save implements Saver.
+func (c *memoryConn) Save(ctx context.Context, _ int64) (done bool, err error) {
+	_, err = c.lock(ctx)
+	defer c.node.mu.Unlock()
+	if err != nil {
+		return false, err
+	}
+	c.node.save()
+	return true, nil
 }
 
 // isIntact reports that the node has lost no data, neither in a restart nor by a deleted key.

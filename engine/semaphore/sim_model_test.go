@@ -41,6 +41,8 @@ type model struct {
 	lostData         bool
 	sweepUntil       time.Duration // A sweep may last until then.
 	recoveryPauseEnd time.Duration // The pause after a loss of data lasts until then.
+	floorEnd         time.Duration // The pause of only the semaphores with a limit lasts until then.
+	quotasHeld       bool          // Quotas wait for a save.
 	heldBackUntil    time.Duration // Until then, waiters may be held back for clients that are expected to return.
 	refillUntil      time.Duration // up to this instant the oldest waiter has waited for a refill or a backoff
 }
@@ -241,7 +243,32 @@ func (m *model) handle(e Event) {
 }
 
 // withholds reports whether a retry must not get l, because grants are paused and its holder has not shown up.
-func (m *model) withholds(l *modelLease) bool { return m.now < m.recoveryPauseEnd && !l.confirmed }
+func (m *model) withholds(l *modelLease) bool {
+	return m.now < m.pauseEndFor(l.request) && !l.confirmed
+}
+
+// pauseEndFor returns when the pause after a loss of data is over for r.
+func (m *model) pauseEndFor(r *modelRequest) time.Duration {
+	hasLimit := func(_ Want, b *book) bool {
+		return !b.ObserveOnly && (b.Limit < LimitMax || b.ShareMax > 0 || len(b.LimitsOrNone().ShareOverrides) > 0)
+	}
+	if m.now < m.floorEnd && m.anySemaphore(r, hasLimit) {
+		return max(m.recoveryPauseEnd, m.floorEnd)
+	}
+	return m.recoveryPauseEnd
+}
+
+// hasEnforcedQuota reports whether a semaphore of r has a quota that it does not only observe.
+func (m *model) hasEnforcedQuota(r *modelRequest) bool {
+	return m.anySemaphore(r, func(_ Want, b *book) bool {
+		for _, each := range b.AllBudgets {
+			if each.Window != "" {
+				return !b.ObserveOnly
+			}
+		}
+		return false
+	})
+}
 
 // checkReplay checks the answer to a repetition. Only a takeover gets a new fence.
 func (m *model) checkReplay(caller string, got *Lease) {
@@ -390,7 +417,7 @@ func (m *model) oldest() *modelRequest {
 
 // queueDecides reports whether only the limits and the queue decide who is served now.
 func (m *model) queueDecides() bool {
-	if m.now < max(m.recoveryPauseEnd, m.sweepUntil, m.heldBackUntil) {
+	if m.quotasHeld || m.now < max(m.recoveryPauseEnd, m.floorEnd, m.sweepUntil, m.heldBackUntil) {
 		return false
 	}
 	return !slices.ContainsFunc(m.waiting, func(r *modelRequest) bool { return r.SupersedeHolders })
@@ -408,8 +435,11 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if l.Fence <= m.fence && !prepaid {
 		m.Fatalf("%v got the fence %d, want more than %d", r, l.Fence, m.fence)
 	}
-	if m.now < m.recoveryPauseEnd {
-		m.Fatalf("%v got %+v at %v, want no grant before the pause ends at %v", r, l, m.now, m.recoveryPauseEnd)
+	if end := m.pauseEndFor(r); m.now < end {
+		m.Fatalf("%v got %+v at %v, want no grant before the pause ends at %v", r, l, m.now, end)
+	}
+	if m.quotasHeld && m.hasEnforcedQuota(r) {
+		m.Fatalf("%v got %+v, want no grant while quotas wait for a save", r, l)
 	}
 	if m.lacksTokens(r) {
 		m.Fatalf("%v got %+v, want no grant beyond a budget", r, l)

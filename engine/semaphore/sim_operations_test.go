@@ -533,16 +533,36 @@ func (g *generator) syncWallClock() {
 	g.state.SetTime(g.now, time.Unix(0, int64(g.now+g.wallOffset)))
 }
 
-// rest pauses all grants for 3 s, as after a loss of data, and sometimes ends the pause early.
+// rest pauses all grants or only those with a limit for 3 s, as after a loss of data, and sometimes ends the pause
+// early. Or it holds the quotas for one request and one wait, as after a clean reboot.
 func (g *generator) rest() {
 	g.logStep("rest")
-	g.recoveryPauseEnd = g.now + 3*time.Second
-	g.state.Rest(g.recoveryPauseEnd)
+	switch g.random.IntN(4) {
+	case 0:
+		g.holdQuotas()
+		return
+	case 1:
+		g.floorEnd = g.now + 3*time.Second
+		g.state.RestLimits(g.floorEnd)
+	default:
+		g.recoveryPauseEnd = g.now + 3*time.Second
+		g.state.Rest(g.recoveryPauseEnd)
+	}
 	g.wait()
 	if g.random.oneIn(2) {
 		g.recoveryPauseEnd = g.now
+		g.floorEnd = g.now
 		g.state.EndRest(g.now)
 	}
+}
+
+func (g *generator) holdQuotas() {
+	g.quotasHeld = true
+	g.state.HoldQuotas()
+	g.sendAcquire(g.drawRequest())
+	g.wait()
+	g.quotasHeld = false
+	g.state.FreeQuotas(g.now)
 }
 
 // loseData empties all budgets, as a leader does after a loss of data.
@@ -594,6 +614,7 @@ func (g *generator) failOver() {
 	returning := g.waiting
 	g.waiting = nil
 	g.recoveryPauseEnd = 0
+	g.floorEnd = 0
 	g.heldBackUntil = max(g.heldBackUntil, g.now+ReturnMax)
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })

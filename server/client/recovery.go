@@ -8,8 +8,12 @@ import (
 // Health is what a server that is ready says about itself.
 type Health struct {
 	Version string `json:"version"`
-	// RestingMS is how long nothing is granted, because the nodes lost their data.
+	// RestingMS is how long the recovery pause lasts, because the nodes lost their data and earlier leases must end first.
 	RestingMS int64 `json:"resting_ms,omitempty"`
+	// LimitsOnlyMS is the last part of RestingMS, in which only the semaphores with a limit grant nothing.
+	LimitsOnlyMS int64 `json:"limits_only_ms,omitempty"`
+	// AwaitsSave says that the semaphores with a quota grant nothing until Redis has saved a snapshot.
+	AwaitsSave bool `json:"awaits_save,omitempty"`
 }
 
 // Health is Ready with the server's answer. It needs no token.

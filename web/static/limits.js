@@ -23,14 +23,15 @@ export function refillOf(budget, tenant) {
  * @param {Semaphore} semaphore
  * @returns {string}
  */
-export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short}}) {
+export function whyWaiting({status: {blocked, blocked_at: other, short_ms: short, awaits_save: awaitsSave}}) {
   switch (blocked?.cause) {
     case "budget": return `The first waits for ${refillOf(blocked.budget, blocked.share)}.${short >= 1000 ? ` That takes about ${span(short)}.` : ""}`
     case "share": return `The tenant ${blocked.share ?? "without a name"} is at its cap of ${count(blocked.share_max)}.`
     case "reserved": return "The free permits are reserved for an older request."
     case "other_semaphore": return `The first also needs ${other ?? "another semaphore"}, and waits for that.`
     case "revoking": return "The first waits for the holders that it supersedes to stop."
-    case "recovering": return "Those who waited before the leader changed come first."
+    case "recovering":
+      return awaitsSave ? "Quotas wait until Redis has saved a snapshot." : "Those who waited before the leader changed come first."
     case "permits": return "The first in the queue needs more."
     default: return ""
   }

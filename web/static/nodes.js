@@ -65,7 +65,7 @@ export function Outage() {
   </ul></div>`
 }
 
-function Answer({of: {items, quorum, resting_ms: restingMs}}) {
+function Answer({of: {items, quorum, resting_ms: restingMs, limits_only_ms: limitsOnlyMs = 0, awaits_save: awaitsSave}}) {
   const up = nodesUp({items})
   if (up < quorum && items.length === 1) {
     return html`<b class="warn">This server cannot grant or renew.</b> It cannot use its only node.
@@ -76,10 +76,27 @@ function Answer({of: {items, quorum, resting_ms: restingMs}}) {
       ${" "}If it alone is cut off, other servers still work. <a href="docs/redis-failures#node-failure">What to do</a>`
   }
   if (restingMs) {
-    return html`<b class="warn">Nothing is granted until ${clock(Date.now() + restingMs)}.</b> The nodes lost data, and earlier leases must
+    return html`<b class="warn">${pauseText(restingMs, limitsOnlyMs)}</b> The nodes lost data, and earlier leases must
       ${" "}end first. <a href="docs/data-loss">What to do</a>`
+  }
+  if (awaitsSave) {
+    return html`<b class="warn">Semaphores with a quota grant nothing until Redis has saved a snapshot.</b>
+      ${" "}<a href="docs/data-loss#a-clean-reboot">What to do</a>`
   }
   if (items.length === 1) return html`<b>It works.</b> There is one node, so nothing is granted while it is away.`
   return html`<b>${up === items.length ? "All nodes work." : `${up} of ${items.length} nodes work.`}</b>
     ${` Quorum ${quorum} of ${items.length}: `}${up === quorum ? "one more loss stops all grants." : `${up - quorum} more may be lost.`}`
+}
+
+/**
+ * pauseText says what a recovery pause holds back, and until when.
+ * @param {number} restingMs the time that is left of the pause
+ * @param {number} limitsOnlyMs its last part, which holds back only the semaphores with a limit
+ * @returns {string}
+ */
+function pauseText(restingMs, limitsOnlyMs) {
+  const all = `Nothing is granted until ${clock(Date.now() + restingMs - limitsOnlyMs)}.`
+  const limits = `Semaphores with a limit grant nothing until ${clock(Date.now() + restingMs)}.`
+  if (limitsOnlyMs === 0) return all
+  return limitsOnlyMs === restingMs ? limits : `${all} ${limits}`
 }

@@ -193,9 +193,20 @@ const unusableFiles = ({nodes}) => (nodes?.unusable_files ?? []).map(({server = 
   to: "docs/configuration#what-you-can-replace-without-a-restart", toText: "What to do",
 }))
 
-const resting = semaphores => semaphores.filter(s => s.status.resting_ms).slice(0, 1).map(s => ({
-  name: "All semaphores", tag: "no grants", to: link("nodes"), toText: "See the nodes",
-  text: `Nothing is granted until ${clock(s.told + s.status.resting_ms)}: the nodes lost their data, and earlier leases must end first.`,
+// The semaphores with a limit can rest for longer than the others, so the entry is about those that rest longest.
+const resting = semaphores => {
+  const endOf = s => s.told + s.status.resting_ms
+  const paused = semaphores.filter(s => s.status.resting_ms).sort((a, b) => endOf(b) - endOf(a))
+  const together = paused.length === semaphores.length && paused.every(s => endOf(paused[0]) - endOf(s) < 1000)
+  return paused.slice(0, 1).map(s => ({
+    name: together ? "All semaphores" : "Semaphores with a limit", tag: "no grants", to: link("nodes"), toText: "See the nodes",
+    text: `Nothing is granted until ${clock(endOf(s))}: the nodes lost their data, and earlier leases must end first.`,
+  }))
+}
+
+const awaitingSave = semaphores => semaphores.filter(s => s.status.awaits_save).slice(0, 1).map(() => ({
+  name: "Semaphores with a quota", tag: "no grants", to: link("nodes"), toText: "See the nodes",
+  text: "Nothing is granted until Redis has saved a snapshot.",
 }))
 
 const stalled = semaphores => semaphores.filter(s => s.status.stalled).map(s => ({
@@ -334,7 +345,8 @@ function Attention({of: overview}) {
   const {items, trouble: semaphores, troubled, templates, paused: pauseCount, pauses: paused, freezes: frozen} = overview
   const [policies, events] = [useTopic("policies"), useTopic("events")]
   const denying = denyingEverybody(semaphores, templates)
-  const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...stalled(semaphores),
+  const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...awaitingSave(items),
+    ...stalled(semaphores),
     ...freezes(frozen), ...pauses(paused.filter(s => s.status.waiting)), ...allSlotsDisabled(semaphores),
     ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
     ...denying, ...denyingPolicies(policies, denying.map(p => p.name)),

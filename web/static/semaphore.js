@@ -148,6 +148,7 @@ function Answer({of, leases}) {
     return html`<b class="warn">No grants</b> for <${Until} at=${told + st.resting_ms} />: the nodes lost their data, and earlier leases must
       end first.${waiting}`
   }
+  if (st.awaits_save) return html`<b class="warn">No grants</b> until Redis has saved a snapshot, because it has a quota.${waiting}`
   if (d.paused && waiting) return html`<b class="warn"><${Icon} of="paused" /> Paused:${waiting}</b> Nobody gets a permit until grants are resumed.`
   if (d.paused) return html`<b>Paused.</b> Nobody waits. Nothing is granted until grants are resumed.`
   if (st.denies_everybody) return html`<b class="warn">Denies everybody.</b>${waiting} All requests of the last 10 minutes were denied.`

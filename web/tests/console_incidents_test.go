@@ -232,3 +232,17 @@ func TestThePageOfNodesShowsThePauseOfARecovery(t *testing.T) {
 	v.click("Nodes")
 	v.waitForText("Nothing is granted until", "earlier leases must end first")
 }
+
+func TestThePageOfNodesSaysWhichSemaphoresARecoveryHoldsBack(t *testing.T) {
+	t.Parallel()
+	for fields, want := range map[string]string{
+		`"resting_ms":30000,"limits_only_ms":30000`: "Semaphores with a limit grant nothing until",
+		`"awaits_save":true`:                        "Semaphores with a quota grant nothing until Redis has saved",
+	} {
+		nodes := `{"quorum":1,` + fields + `,
+			"items":[{"name":"redis-1","state":"up","since":"2026-01-01T00:00:00Z","latency_ms":1}]}`
+		v := openTab(t, replay(t, serve(t), map[string]string{"/v1/nodes": nodes}))
+		v.click("Nodes")
+		v.waitForText(want)
+	}
+}

@@ -15,9 +15,9 @@ type Wire struct {
 	fault atomic.Pointer[Fault]
 }
 
-// Fault intercepts a call to the node, and returns the error that the caller gets. op is the method of quorum.Conn or
-// quorum.Reporter in lower case, "connect", or "check" for a Read that only confirms the vote. deliver passes the call
-// on to the node. A Fault may call it at most once, now or later, even after ctx has ended.
+// Fault intercepts a call to the node, and returns the error that the caller gets. op is the method of quorum.Conn,
+// quorum.Reporter or quorum.Saver in lower case, "connect", or "check" for a Read that only confirms the vote. deliver
+// passes the call on to the node. A Fault may call it at most once, now or later, even after ctx has ended.
 type Fault func(ctx context.Context, op string, deliver func() error) error
 
 // NewWire wraps node. The wire has no Fault at first.
@@ -107,6 +107,19 @@ func (c *conn) Report(ctx context.Context, report quorum.Report, durable bool) e
 	return c.wire.do(ctx, "report", func() error {
 		return reporter.Report(context.WithoutCancel(ctx), report, durable)
 	})
+}
+
+// Save is called only for a node that is a quorum.Saver.
+func (c *conn) Save(ctx context.Context, term int64) (bool, error) {
+	var done bool
+	err := c.wire.do(ctx, "save", func() (err error) {
+		done, err = c.Conn.(quorum.Saver).Save(context.WithoutCancel(ctx), term)
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	return done, nil
 }
 
 func (c *conn) Read(

@@ -1,6 +1,10 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"github.com/permitd/permitd/engine"
+)
 
 // Nodes describes the leader and the state of each node.
 type Nodes struct {
@@ -12,9 +16,7 @@ type Nodes struct {
 	Servers int `json:"servers,omitempty"`
 	// How many nodes must work.
 	Quorum int `json:"quorum"`
-	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
-	// meanwhile.
-	RestingMS int64 `json:"resting_ms,omitempty"`
+	Recovery
 	// For a day after a recovery has found outdated data or none, it says what to do. The answer to a recovery also
 	// warns if ended tokens may work again.
 	Warning string `json:"warning,omitempty"`
@@ -22,6 +24,22 @@ type Nodes struct {
 	UnusableFiles []UnusableFile `json:"unusable_files,omitempty"`
 	// The nodes that store the data.
 	Items []Node `json:"items"`
+}
+
+// Recovery says what holds back grants after a restart of the nodes or a loss of data.
+type Recovery struct {
+	// For how many more milliseconds the recovery pause lasts, because the nodes have lost data. Nothing is granted
+	// meanwhile, apart from what `limits_only_ms` allows. Renewals and releases work.
+	RestingMS int64 `json:"resting_ms,omitempty"`
+	// The last part of `resting_ms`, in which only the semaphores with a limit or a tenant's cap grant nothing.
+	LimitsOnlyMS int64 `json:"limits_only_ms,omitempty"`
+	// True while the semaphores with a quota grant nothing, because Redis has yet to save a snapshot.
+	AwaitsSave bool `json:"awaits_save,omitempty"`
+}
+
+// RecoveryOf converts the engine's Recovery.
+func RecoveryOf(r engine.Recovery) Recovery {
+	return Recovery{r.Resting.Milliseconds(), r.LimitsOnly.Milliseconds(), r.AwaitsSave}
 }
 
 // Node is a Redis server, or the local file.

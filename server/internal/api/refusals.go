@@ -159,6 +159,9 @@ func explainObstacle(o semaphore.Obstacle) string {
 	case semaphore.CauseRevoking:
 		return fmt.Sprintf("the superseded holders of %s are stopping, for at most %s", o.Semaphore, left)
 	case semaphore.CauseRecovering:
+		if o.AwaitsSave {
+			return o.Semaphore + " has a quota, and grants nothing until Redis has saved a snapshot"
+		}
 		return fmt.Sprintf("%s grants nothing while the cluster recovers", o.Semaphore)
 	case semaphore.CausePaused:
 		return o.Semaphore + " is paused, or all its slots are disabled"
@@ -235,6 +238,8 @@ func withRefusalAdvice(detail string, r *engine.Refusal) string {
 			detail, *cmp.Or(r.AheadTotal, &r.Ahead), parse.FormatDuration(r.Stay))
 	case r.Paused, o.Cause == semaphore.CausePaused:
 		advice = "; waiting does not help until an operator acts, so "
+	case o.AwaitsSave:
+		return detail + advice + "see `permitd nodes`"
 	case o.Cause == semaphore.CauseRecovering:
 		return detail + advice + "see `permitd nodes` for how long this lasts"
 	case o.MissingAttribute != "":

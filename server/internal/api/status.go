@@ -53,9 +53,11 @@ type SemaphoreStatus struct {
 	NextEndMS int64 `json:"next_end_ms,omitempty"`
 	// The number of grants since this leader was elected.
 	GrantedTotal int64 `json:"granted_total"`
-	// For how many more milliseconds nothing is granted, because the nodes have lost data. Renewals and releases work
-	// meanwhile.
+	// For how many more milliseconds the semaphore grants nothing, because the nodes have lost data. Renewals and
+	// releases work meanwhile.
 	RestingMS int64 `json:"resting_ms,omitempty"`
+	// True while the semaphore grants nothing, because it has a quota and Redis has yet to save a snapshot.
+	AwaitsSave bool `json:"awaits_save,omitempty"`
 	// True if a holder is probably dead: somebody waits, but nothing was granted, renewed or released for a whole TTL.
 	Stalled bool `json:"stalled"`
 
@@ -90,6 +92,7 @@ func SemaphoreOf(s *engine.Semaphore) Semaphore {
 			NextEndMS:     st.NextEnd.Milliseconds(),
 			GrantedTotal:  st.GrantedTotal,
 			RestingMS:     st.Resting.Milliseconds(),
+			AwaitsSave:    st.AwaitsSave,
 			Stalled:       st.Stalled,
 			LimitsStatus:  LimitsStatusOf(s),
 			Pause:         PauseOf(&s.Definition),

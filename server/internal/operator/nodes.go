@@ -18,12 +18,12 @@ func (op *Handlers) nodes() api.Nodes {
 	leader, _ := op.engine.Leader()
 	found := op.engine.Nodes()
 	result := api.Nodes{
-		Leader:    cluster.AddressIn(leader.Announce),
-		Term:      leader.Term,
-		Servers:   op.engine.ConnectedReplicas(),
-		Quorum:    len(found)/2 + 1,
-		RestingMS: op.engine.Resting().Milliseconds(),
-		Items:     make([]api.Node, len(found)),
+		Leader:   cluster.AddressIn(leader.Announce),
+		Term:     leader.Term,
+		Servers:  op.engine.ConnectedReplicas(),
+		Quorum:   len(found)/2 + 1,
+		Recovery: api.RecoveryOf(op.engine.Recovery()),
+		Items:    make([]api.Node, len(found)),
 	}
 	if leader.Self && result.Leader == "" {
 		result.Leader = "this server"

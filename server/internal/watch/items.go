@@ -80,6 +80,10 @@ func (ts *Topics) readOtherTopic(topic string) ([]*topicItem, error) {
 		err := ts.get("/v1/nodes", &n)
 		stable := n
 		stable.RestingMS = min(1, n.RestingMS) // Only the start and the end of the pause are changes.
+		stable.LimitsOnlyMS = 0
+		if n.LimitsOnlyMS == n.RestingMS { // So is the moment from which it holds back only the limits.
+			stable.LimitsOnlyMS = stable.RestingMS
+		}
 		stable.Items = slices.Clone(n.Items)
 		for i := range stable.Items {
 			stable.Items[i].LatencyMS = 0

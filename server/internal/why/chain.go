@@ -183,17 +183,18 @@ func (r *reader) explainPaused(f *finding) {
 
 func (r *reader) explainRecovering(f *finding) {
 	f.ForMS = f.sem.Status.Resting.Milliseconds()
-	if f.sem.Status.Resting == 0 {
+	resume := Action{Kind: "resume_nodes", Command: cmdline.Format("nodes resume")}
+	switch {
+	case f.sem.Status.Resting > 0:
+		resume.Text = "If permitd ps lists every job that runs"
+	case f.sem.Status.AwaitsSave:
+		resume.Text = "If Redis cannot save, and a power cut may undo what is spent"
+	default:
 		f.say("The leader has just changed. For a few seconds, %s waits for those who were in its queue to come back.",
 			f.Semaphore)
 		return
 	}
-	f.sayRecoveryPause()
-	resume := Action{
-		Kind:    "resume_nodes",
-		Text:    "If permitd ps lists every job that runs",
-		Command: cmdline.Format("nodes resume"),
-	}
+	f.sayRecovery()
 	r.offer(f, resume, r.asker.MayUseAll(nil) == nil)
 }
 

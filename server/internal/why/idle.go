@@ -116,14 +116,12 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		f.sayFull()
 		r.explainUncollected(f, leases)
 		// Stopping a holder lets somebody in only if nothing else is in the way.
-		if !d.Paused && st.Resting == 0 && st.Backoff == 0 && !hasSpentBudget {
+		if !d.Paused && st.Resting == 0 && !st.AwaitsSave && st.Backoff == 0 && !hasSpentBudget {
 			r.offerRoom(f, leases, 1)
 		}
 		f.sayActions()
 	}
-	if st.Resting > 0 {
-		f.sayRecoveryPause()
-	}
+	f.sayRecovery()
 	if st.Backoff > 0 {
 		f.sayBackoff()
 	}

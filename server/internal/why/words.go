@@ -141,9 +141,16 @@ func (f *finding) sayBackoff() {
 		f.Semaphore, durationText(f.sem.Status.Backoff))
 }
 
-func (f *finding) sayRecoveryPause() {
-	f.say("Nothing is granted for another %s: the nodes lost data, and the leases that may be missing must end first.",
-		durationText(f.sem.Status.Resting))
+// sayRecovery says whether a semaphore waits for the end of a recovery pause, and whether it waits for a save.
+func (f *finding) sayRecovery() {
+	st := &f.sem.Status
+	if st.Resting > 0 {
+		f.say("%s grants nothing for another %s: the nodes lost data, and the leases that may be missing must end first.",
+			f.Semaphore, durationText(st.Resting))
+	}
+	if st.AwaitsSave {
+		f.say("%s has a quota, and grants nothing until Redis has saved a snapshot.", f.Semaphore)
+	}
 }
 
 // sayPause says whether a semaphore is paused, and whether it has no enabled slot.

@@ -35,7 +35,7 @@ func NewHealth() *cobra.Command {
 					probe = c.Live
 				}
 				health, err := probe(ctx)
-				warnOfPause(cmd, health.RestingMS)
+				warnOfRecovery(cmd, health.RestingMS, health.LimitsOnlyMS, health.AwaitsSave)
 				return err
 			}
 			if cmd.Flags().Changed("url") {

@@ -32,6 +32,8 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 		state = "paused"
 	case s.Status.RestingMS > 0:
 		state = "no grants for " + parse.FormatAge(cli.Millis(s.Status.RestingMS))
+	case s.Status.AwaitsSave:
+		state = "no grants until Redis has saved"
 	case s.Status.OverCommitted > 0 && !s.Definition.ObserveOnly:
 		state = "above its limit"
 	case s.Status.Stalled:

@@ -140,7 +140,7 @@ func printNodes(r *cli.Remote, cmd *cobra.Command, n client.Nodes) error {
 			"permitd: %s cannot use the file of %s, and may not restart with it. Its log says why\n",
 			cmp.Or(file.Server, "the server"), file.Flag)
 	}
-	warnOfPause(cmd, n.RestingMS)
+	warnOfRecovery(cmd, n.RestingMS, n.LimitsOnlyMS, n.AwaitsSave)
 	if !cli.IsTerminal(out) {
 		return nil
 	}
@@ -201,11 +201,17 @@ func newRecover() *cobra.Command {
 	return cmd
 }
 
-// warnOfPause prints a line if grants are paused after a loss of data.
-func warnOfPause(cmd *cobra.Command, restingMS int64) {
+// warnOfRecovery prints a line if grants are paused after a loss of data, and another if quotas wait for a save.
+func warnOfRecovery(cmd *cobra.Command, restingMS, limitsOnlyMS int64, awaitsSave bool) {
 	if restingMS > 0 {
 		fmt.Fprintf(cmd.ErrOrStderr(), "permitd: %s. If their holders have stopped, run: permitd nodes resume\n",
-			cli.DescribeRecoveryPause(restingMS))
+			cli.DescribeRecoveryPause(restingMS, limitsOnlyMS))
+	}
+	if awaitsSave {
+		fmt.Fprintln(cmd.ErrOrStderr(), "permitd: semaphores with a quota grant nothing until Redis has saved a snapshot. "+
+			"If it cannot save, see its log, or run: permitd nodes resume")
+	}
+	if restingMS > 0 || awaitsSave {
 		cli.RemindOfURL(cmd, "permitd nodes resume")
 	}
 }
@@ -220,7 +226,8 @@ func newResumeGrants() *cobra.Command {
 		Long: "After the nodes lost data, nothing is granted until all leases that may be missing have expired. " +
 			"This ends the pause now.\n" +
 			"Make sure first that everyone who still works under a permit is listed by permitd ps, " +
-			"or limits will be exceeded.",
+			"or limits will be exceeded.\n" +
+			"It also ends the wait of quotas for a snapshot of Redis, so a power cut could undo what they spend.",
 		Example: "  permitd nodes resume --reason 'all workers were restarted'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -118,7 +118,7 @@ func (p *Progress) describe() string {
 		case p.latest.Paused:
 			text += " · paused"
 		case pauseLeft > 0:
-			text += " · " + DescribeRecoveryPause(pauseLeft.Milliseconds())
+			text += " · " + DescribeRecoveryPause(pauseLeft.Milliseconds(), 0)
 		case p.latest.Detail != "" && p.latest.Cause != client.CausePermits:
 			// The cause "permits" would add nothing to the place in the queue.
 			text += " · " + p.latest.Detail
@@ -130,10 +130,19 @@ func (p *Progress) describe() string {
 	return parse.Printable(text)
 }
 
-// DescribeRecoveryPause explains why nothing is granted for a while.
-func DescribeRecoveryPause(ms int64) string {
-	return "nothing is granted for another " + parse.FormatAge(Millis(ms)) +
-		": the nodes lost their data, and earlier leases must end first"
+// DescribeRecoveryPause explains why nothing is granted for ms. In the last limitsOnlyMS of that time, only the
+// semaphores with a limit are held back.
+func DescribeRecoveryPause(ms, limitsOnlyMS int64) string {
+	all := "nothing is granted for another " + parse.FormatAge(Millis(ms-limitsOnlyMS))
+	limits := "semaphores with a limit grant nothing for another " + parse.FormatAge(Millis(ms))
+	const why = ": the nodes lost their data, and earlier leases must end first"
+	switch limitsOnlyMS {
+	case 0:
+		return all + why
+	case ms:
+		return limits + why
+	}
+	return all + ", and " + limits + why
 }
 
 // Show prints the state of the wait. A terminal gets a status line that is overwritten. A log gets a line when the

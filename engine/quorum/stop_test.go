@@ -1,0 +1,342 @@
+package quorum_test
+
+import (
+	"context"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// These tests have nodes that restart from their last snapshot, as a default Redis does. The key "spent" stands for a
+// quota, which a leader may charge only while it awaits no save.
+
+// saveToDisk lets some nodes save a snapshot.
+func (c *cluster) saveToDisk(nodes ...int) {
+	for _, n := range nodes {
+		c.nodes[n].Save()
+	}
+}
+
+// rebootNodes restarts all nodes from their last snapshots.
+func (c *cluster) rebootNodes() {
+	for _, node := range c.nodes {
+		node.Reboot()
+	}
+}
+
+// lead elects a new replica. prepare may hold its messages first.
+func (s *scenario) lead(name string, prepare ...func(*scriptedReplica)) *scriptedReplica {
+	s.Helper()
+	p := s.startManualReplica(name)
+	for _, f := range prepare {
+		f(p)
+	}
+	p.elect()
+	if !p.isLeading() {
+		s.Fatalf("%s does not lead: %+v", name, p.Nodes())
+	}
+	return p
+}
+
+func holdSaves(p *scriptedReplica) { p.hold("save", all...) }
+
+// stop stops the replica cleanly.
+func (p *scriptedReplica) stop() {
+	p.stopped = true
+	p.Close()
+}
+
+// spendAndStop lets a leader charge 600, and stop cleanly. No snapshot has that yet.
+func (s *scenario) spendAndStop() {
+	s.saveToDisk(all...)
+	p := s.lead("first")
+	p.mustCommit(quorum.Entry{"spent", "600"})
+	p.stop()
+}
+
+func (p *scriptedReplica) expectBudgetsKept(want bool) {
+	p.s.Helper()
+	if got := p.lastReign.State()[quorum.KeyIncomplete] == ""; got != want {
+		p.s.Errorf("%s keeps the budgets: %t, want %t", p.name, got, want)
+	}
+}
+
+func (p *scriptedReplica) expectAwaitsSave(want bool) {
+	p.s.Helper()
+	if got := p.lastReign.AwaitsSave() != nil; got != want {
+		p.s.Errorf("%s awaits a save: %t, want %t", p.name, got, want)
+	}
+}
+
+func TestACleanRebootKeepsTheBudgetsAndAPowerCutAfterItDoesNot(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.spendAndStop()
+		s.saveToDisk(all...)
+		s.rebootNodes()
+
+		second := s.lead("second", holdSaves)
+		second.expectBudgetsKept(true)
+		second.expectAwaitsSave(true)
+		second.deliverHeld("save", a)
+		second.expectAwaitsSave(true)
+		second.deliverHeld("save", b)
+		second.expectAwaitsSave(false)
+
+		second.mustCommit(quorum.Entry{"spent", "1000"})
+		second.crash()
+		s.rebootNodes()
+		s.lead("third").expectBudgetsKept(false)
+	})
+}
+
+func TestAnOrdinaryHandoverWaitsNeitherForASaveNorForAPoll(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.spendAndStop()
+
+		s.lead("second", holdSaves).expectAwaitsSave(false)
+	})
+}
+
+func TestNodesWithoutSnapshotsAreNotEvenPolledAfterAHandover(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.lead("first").stop()
+
+		s.lead("second", func(p *scriptedReplica) { p.hold("record", all...) }).expectAwaitsSave(false)
+	})
+}
+
+// The nodes save between the new leader's election and its first batch. A poll before that batch has shown no save.
+func TestASnapshotFromJustBeforeTheFirstBatchIsReplaced(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.spendAndStop()
+		second := s.startManualReplica("second")
+		holdSaves(second)
+		second.hold("promise", c)
+		second.hold("write", b)
+		second.elect()
+		second.disconnect(c)
+		second.reconnect(c) // Node c is polled, but has not voted.
+		s.saveToDisk(b, c)
+		second.deliverHeld("write", b)
+
+		if !second.isLeading() {
+			t.Fatalf("second does not lead: %+v", second.Nodes())
+		}
+		second.expectAwaitsSave(true)
+	})
+}
+
+func TestTheDutyToSavePassesToTheNextLeader(t *testing.T) {
+	for name, end := range map[string]func(*scriptedReplica){
+		"after a crash": (*scriptedReplica).crash,
+		"after a stop": func(p *scriptedReplica) {
+			time.Sleep(time.Second) // Polls show the nodes' present counts of saves.
+			p.stop()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(s *scenario) {
+				s.spendAndStop()
+				s.saveToDisk(all...)
+				end(s.lead("second", (*scriptedReplica).failSaves))
+
+				s.lead("third", holdSaves).expectAwaitsSave(true)
+			})
+		})
+	}
+}
+
+// failSaves makes the nodes answer each request to save with a failure.
+func (p *scriptedReplica) failSaves() {
+	for i, wire := range p.wires {
+		wire.Set(func(ctx context.Context, op string, deliver func() error) error {
+			if op == "save" {
+				return quorum.ErrNotSaved
+			}
+			return p.gates[i].intercept(ctx, op, deliver)
+		})
+	}
+}
+
+func TestAnOperatorEndsTheWaitForASaveThatFails(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.spendAndStop()
+		s.saveToDisk(all...)
+		second := s.lead("second", (*scriptedReplica).failSaves)
+		time.Sleep(time.Second)
+		second.expectAwaitsSave(true)
+
+		second.lastReign.EndRest()
+
+		second.expectAwaitsSave(false)
+		second.mustCommit()
+		second.crash()
+		s.lead("third", holdSaves).expectAwaitsSave(false)
+	})
+}
+
+func TestAStateThatLacksAnEntryKeepsNoBudget(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.spendAndStop()
+		for _, node := range s.nodes {
+			node.DeleteKey("spent")
+		}
+		s.saveToDisk(all...)
+		s.rebootNodes()
+
+		s.lead("second").expectBudgetsKept(false)
+	})
+}
+
+// A leader of the last release deletes its name as it stops, and leaves any record of an earlier stop alone.
+func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
+	for name, stop := range map[string]string{"no record": "", "the record of an earlier stop": "7"} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, func(s *scenario) {
+				first := s.lead("first")
+				first.mustCommit(quorum.Entry{quorum.KeyLeader, ""}, quorum.Entry{"stop", stop})
+				first.crash()
+				s.saveToDisk(all...)
+				s.rebootNodes()
+
+				second := s.lead("second")
+
+				second.expectBudgetsKept(false)
+				if until := second.lastReign.LimitsRestUntil(); until != 0 {
+					t.Errorf("limits rest until %v, want no floor after a clean stop", until)
+				}
+			})
+		})
+	}
+}
+
+func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		first := s.lead("first")
+		first.mustCommit(quorum.Entry{"x", "old"})
+		s.saveToDisk(all...)
+		first.mustCommit(quorum.Entry{quorum.KeyLongest, "30000"})
+		first.crash()
+		s.rebootNodes()
+		expectFloor := func(p *scriptedReplica, want time.Duration) {
+			t.Helper()
+			reign := p.lastReign
+			if got := max(0, reign.LimitsRestUntil()-reign.Clock()).Round(time.Second); got != want || reign.RestsUntil() != 0 {
+				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, reign.RestsUntil(), want)
+			}
+		}
+
+		second := s.lead("second")
+		expectFloor(second, 30*time.Second)
+		second.crash()
+
+		third := s.lead("third")
+		expectFloor(third, 30*time.Second)
+		third.lastReign.EndRest()
+		third.mustCommit()
+		third.crash()
+
+		expectFloor(s.lead("fourth"), 0)
+	})
+}
+
+// TestSimulationOfReboots runs one server after another, each for a random time, while saves are slow. Between
+// two servers, any nodes may save and all may reboot. No leader may find less spent than was committed, unless its state
+// is marked as incomplete.
+func TestSimulationOfReboots(t *testing.T) {
+	testenv.Long(t)
+	var kept, emptied int
+	eachSeed(t, func(t *testing.T, seed uint64) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		c := newCluster(t, 1+2*random.IntN(2))
+		saveSome := func() {
+			for _, node := range c.nodes {
+				if random.IntN(4) > 0 {
+					node.Save()
+				}
+			}
+		}
+		spent := 0
+		for i := range 30 {
+			r := c.start("server" + strconv.Itoa(i))
+			for _, wire := range r.wires {
+				wire.Set(slowSaves(time.Duration(random.IntN(3000)) * time.Millisecond))
+			}
+			reign := r.awaitReign(t)
+			found, _ := strconv.Atoi(reign.State()["spent"]) // A missing key counts as 0.
+			switch {
+			case reign.State()[quorum.KeyIncomplete] != "":
+				emptied++
+				write(t, reign, quorum.Entry{quorum.KeyIncomplete, ""}, quorum.Entry{"spent", strconv.Itoa(spent)})
+			case found != spent:
+				t.Fatalf("%s finds %d spent in a state that passes for complete, want %d", r.name, found, spent)
+			case reign.Why() == "cold_start" && i > 0:
+				kept++
+			}
+			if i == 0 {
+				c.saveToDisk(all[:c.size]...) // Empty nodes would look like a first start.
+			}
+			for range random.IntN(4) {
+				time.Sleep(time.Duration(random.IntN(1000)) * time.Millisecond)
+				if reign.AwaitsSave() == nil {
+					spent++
+					write(t, reign, quorum.Entry{"spent", strconv.Itoa(spent)})
+				}
+			}
+			if crashes := random.IntN(3) == 0; crashes {
+				for _, wire := range r.wires {
+					wire.Set(func(context.Context, string, func() error) error { return errDisconnected })
+				}
+			}
+			r.Close()
+			if random.IntN(2) == 0 {
+				saveSome()
+			}
+			if random.IntN(2) == 0 {
+				c.rebootNodes()
+			}
+		}
+	})
+	if seeds := int(simSeeds.Count); seeds >= 10 && (kept < seeds || emptied < seeds) {
+		t.Errorf("%d reboots kept the budgets and %d emptied them, want at least %d of each", kept, emptied, seeds)
+	}
+}
+
+// slowSaves returns the fault of a node whose save is complete only after d. Until then, the old snapshot stays.
+func slowSaves(d time.Duration) func(context.Context, string, func() error) error {
+	var began time.Time
+	return func(_ context.Context, op string, deliver func() error) error {
+		if op != "save" {
+			return deliver()
+		}
+		if began.IsZero() {
+			began = time.Now()
+		}
+		if time.Since(began) < d {
+			return nil
+		}
+		return deliver()
+	}
+}
+
+func TestAFollowerThatSawTheClusterWorkNeedsNoFloor(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		first := s.lead("first")
+		first.mustCommit(quorum.Entry{"x", "old"})
+		follower := s.startManualReplica("follower")
+		s.saveToDisk(all...)
+		first.crash()
+		s.rebootNodes()
+		time.Sleep(time.Second) // The follower connects again.
+
+		follower.elect()
+
+		if !follower.isLeading() || follower.lastReign.LimitsRestUntil() != 0 {
+			t.Errorf("got a floor or no leader, want the follower to lead without a floor: %+v", follower.Nodes())
+		}
+	})
+}

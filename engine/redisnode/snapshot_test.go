@@ -1,0 +1,200 @@
+package redisnode_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
+	"github.com/permitd/permitd/engine/testenv"
+)
+
+// savesByDefault has Redis's own settings for snapshots, which redistest turns off.
+var savesByDefault = []string{"--save", "3600 1 300 100 60 10000"}
+
+var (
+	withoutBGSAVE = []string{"--user", "default", "on", "nopass", "~*", "+@all", "-bgsave"}
+	// slowSaves makes a save take half an hour for each key.
+	slowSaves = []string{"--rdb-key-save-delay", "2000000000"}
+)
+
+// spendAndStop lets a replica store a charge, and stop cleanly.
+func spendAndStop(t *testing.T, server *redistest.Server) {
+	t.Helper()
+	r := startReplica(t, server)
+	commit(t, r.awaitReign(t), map[string]string{"spent": "600"})
+	r.Close()
+}
+
+func expectBudgetsKept(t *testing.T, reign *quorum.Reign, want bool) {
+	t.Helper()
+	if got := reign.State()[quorum.KeyIncomplete] == ""; got != want {
+		t.Errorf("the budgets are kept: %t, want %t", got, want)
+	}
+}
+
+func awaitEndOfWait(t *testing.T, reign *quorum.Reign) {
+	t.Helper()
+	testenv.Eventually(t, "quotas may be charged", func() bool { return reign.AwaitsSave() == nil })
+}
+
+func expectSaves(t *testing.T, server *redistest.Server, want int) {
+	t.Helper()
+	if info := fmt.Sprint(server.Do("INFO", "persistence")); !strings.Contains(info, fmt.Sprintf("rdb_saves:%d\r", want)) {
+		t.Errorf("got this INFO, want %d saves in it:\n%s", want, info)
+	}
+}
+
+func TestWhichRedisKeepsTheBudgetsInACleanRebootAndIsMadeToSave(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		args      []string
+		afterBoot []any // afterBoot is a command that a boot script sends.
+		wantKept  bool
+		wantSaves int
+	}{
+		{name: "a default Redis", wantKept: true, wantSaves: 1},
+		{name: "an append-only file", args: []string{"--appendonly", "yes"}, wantKept: true},
+		{name: "no fsync", args: []string{"--appendonly", "yes", "--appendfsync", "no"}},
+		{name: "an append-only file that is not loaded", afterBoot: []any{"CONFIG", "SET", "appendonly", "yes"}},
+		{name: "no right to save", args: withoutBGSAVE},
+		{name: "a disabled command", args: []string{"--rename-command", "BGSAVE", ""}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			server := redistest.Start(t, append(c.args, savesByDefault...)...)
+			spendAndStop(t, server)
+			server.Stop()
+			server.Restart()
+			if c.afterBoot != nil {
+				server.Do(c.afterBoot...)
+			}
+
+			reign := startReplica(t, server).awaitReign(t)
+
+			expectBudgetsKept(t, reign, c.wantKept)
+			if until := reign.LimitsRestUntil(); until != 0 {
+				t.Errorf("limits rest until %v, want no floor after a clean stop", until)
+			}
+			awaitEndOfWait(t, reign)
+			expectSaves(t, server, c.wantSaves)
+		})
+	}
+}
+
+func TestARebootOfAPrimaryWithAReplicaKeepsNoBudget(t *testing.T) {
+	t.Parallel()
+	primary, _ := startReplicated(t)
+	spendAndStop(t, primary)
+	primary.Do("SAVE")
+	primary.Restart()
+
+	reign := startReplica(t, primary).awaitReign(t)
+
+	expectBudgetsKept(t, reign, false)
+	if reign.AwaitsSave() != nil {
+		t.Error("quotas wait for a save, want no wait where no stop is trusted")
+	}
+}
+
+func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, savesByDefault...)
+	spendAndStop(t, server)
+	server.Stop()
+	server.Restart()
+	second := startReplica(t, server)
+	reign := second.awaitReign(t)
+	awaitEndOfWait(t, reign)
+	commit(t, reign, map[string]string{"spent": "1000", quorum.KeyLongest: "30000"})
+
+	server.Kill()
+	second.Close()
+	server.Restart()
+
+	reign = startReplica(t, server).awaitReign(t)
+	expectBudgetsKept(t, reign, false)
+	if reign.RestsUntil() != 0 || reign.LimitsRestUntil() < 30*time.Second {
+		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s", reign.RestsUntil(), reign.LimitsRestUntil())
+	}
+}
+
+func TestARestartOfTheServerAloneMakesRedisSaveOnlyIfItHasSavedTheStop(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, savesByDefault...)
+	server.Do("SAVE")
+	spendAndStop(t, server)
+
+	second := startReplica(t, server)
+	awaitEndOfWait(t, second.awaitReign(t))
+	expectSaves(t, server, 1)
+
+	second.Close()
+	server.Do("SAVE")
+	awaitEndOfWait(t, startReplica(t, server).awaitReign(t))
+	expectSaves(t, server, 3)
+}
+
+// connectAsSaver connects to a Redis. step polls it, and takes one step towards a new snapshot.
+func connectAsSaver(t *testing.T, server *redistest.Server) (step func() (done bool, err error)) {
+	conn := connect(t, nodeAt(t, server.Addr))
+	return func() (bool, error) {
+		mustRecord(t, conn)
+		return conn.(quorum.Saver).Save(t.Context(), 7)
+	}
+}
+
+func TestASaveIsNotDoneWhileItRuns(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, slowSaves...)
+	server.Do("SAVE")
+	server.Do("SET", "slow", "key")
+	t.Cleanup(func() { server.Do("FLUSHALL") }) // This ends Redis's child process.
+	step := connectAsSaver(t, server)
+
+	for range 3 {
+		if done, err := step(); done || err != nil {
+			t.Fatalf("got done %t and the error %v, want the save to go on", done, err)
+		}
+	}
+	expectSaves(t, server, 2)
+}
+
+func TestASaveThatFailsIsReportedAndTriedAgain(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	server.Do("SAVE")
+	snapshot := filepath.Join(server.Dir, "dump.rdb")
+	testenv.NoError(t, os.Remove(snapshot))
+	testenv.NoError(t, os.Mkdir(snapshot, 0o700)) // Redis cannot rename its new file to that of a folder.
+	step := connectAsSaver(t, server)
+	awaitResult := func() error {
+		return testenv.Await(t, "the save ends", func() (error, bool) {
+			done, err := step()
+			return err, done || err != nil
+		})
+	}
+
+	assertErrorContains(t, "the first save", awaitResult(), quorum.ErrNotSaved.Error())
+	testenv.NoError(t, os.Remove(snapshot))
+	testenv.NoError(t, awaitResult())
+}
+
+func TestARedisWithoutSnapshotsIsNotMadeToSave(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+
+	if done, err := connectAsSaver(t, server)(); !done || err != nil {
+		t.Errorf("got done %t and the error %v, want nothing to do", done, err)
+	}
+	expectSaves(t, server, 0)
+}
+
+func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
+	t.Helper()
+	return testenv.Receive(t, "a reign", r.reigns)
+}
