@@ -262,7 +262,7 @@ func TestALeaderFailsAndChangesNothingWhileAnOutdatedServerIsConnected(t *testin
 			}
 			time.Sleep(time.Minute)
 			after := node.State()
-			for _, key := range []string{quorum.KeyLeader, "checksum"} { // Every election writes these.
+			for _, key := range []string{quorum.KeyLeader, "checksum", "stop"} { // Every election or clean stop writes these.
 				delete(before, key)
 				delete(after, key)
 			}

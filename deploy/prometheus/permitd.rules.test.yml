@@ -25,6 +25,7 @@ tests:
       - {series: 'permitd_leader_connected{instance="b"}', values: 1x718 0 0 1x99}
       - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 1x999}
       - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 0x999}
+      - {series: 'permitd_awaits_save{instance="a"}', values: 0x999}
       - {series: 'permitd_nodes_full{instance="a"}', values: 0x999}
       - {series: 'permitd_file_unusable{instance="a",file="declare"}', values: 0x999}
       - {series: 'permitd_node_hosts_down{instance="a",node="s1+s2+s3/main"}', values: 0x710 1x20 0x99}
@@ -38,6 +39,7 @@ tests:
       - {eval_time: 2h, alertname: PermitdTwoLeaders}
       - {eval_time: 2h, alertname: PermitdLeaderReplaced}
       - {eval_time: 2h, alertname: PermitdRecovering}
+      - {eval_time: 2h, alertname: PermitdAwaitsSave}
       - {eval_time: 2h, alertname: PermitdNodesFull}
       - {eval_time: 2h, alertname: PermitdAbsent}
       - {eval_time: 2h, alertname: PermitdNoLeader}
@@ -149,6 +151,7 @@ tests:
       - {series: 'permitd_leader_connected{instance="b"}', values: 0x99}
       - {series: 'permitd_elections_total{instance="a",reason="unreachable"}', values: 0 1x99}
       - {series: 'permitd_recovery_remaining_seconds{instance="a"}', values: 3600-10x99}
+      - {series: 'permitd_awaits_save{instance="a"}', values: 1x99}
       - {series: 'permitd_nodes_full{instance="a"}', values: 0 1 0 1 0 1 0}
       - {series: 'permitd_quota_used{instance="a",resource="memory"}', values: 95x99}
       - {series: 'permitd_quota_limit{instance="a",resource="memory"}', values: 100x99}
@@ -159,6 +162,7 @@ tests:
           - {labels: '{alertname="PermitdLeaderUnreachable"}', value: 1}
           - {labels: '{alertname="PermitdLeaderReplaced"}', value: 1}
           - {labels: '{alertname="PermitdRecovering"}', value: 1}
+          - {labels: '{alertname="PermitdAwaitsSave"}', value: 1}
           - {labels: '{alertname="PermitdNodesFull"}', value: 1}
           - {labels: '{alertname="PermitdOverloaded"}', value: 1}
 

@@ -154,7 +154,7 @@ func TestAWrongPasswordIsNamedAndNotShown(t *testing.T) {
 	_ = conn.Close()
 }
 
-// documentedRights are the ACL rules that the manual tells people to allow.
+// documentedRights are the ACL rules that the manual tells people to allow, without the optional +bgsave.
 var documentedRights = strings.Fields(
 	"+evalsha +script|load +info +config|get +hget +hmget +hlen +hscan +hset +hdel +unlink +rename +time")
 

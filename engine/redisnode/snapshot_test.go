@@ -39,7 +39,7 @@ func expectBudgetsKept(t *testing.T, reign *quorum.Reign, want bool) {
 
 func awaitEndOfWait(t *testing.T, reign *quorum.Reign) {
 	t.Helper()
-	testenv.Eventually(t, "quotas may be charged", func() bool { return reign.AwaitsSave() == nil })
+	testenv.AwaitEqual(t, "quotas may be charged", true, func() bool { return reign.AwaitsSave() == nil })
 }
 
 func expectSaves(t *testing.T, server *redistest.Server, want int) {
@@ -90,6 +90,7 @@ func TestARebootOfAPrimaryWithAReplicaKeepsNoBudget(t *testing.T) {
 	t.Parallel()
 	primary, _ := startReplicated(t)
 	spendAndStop(t, primary)
+	primary.Await("rdb_bgsave_in_progress:0", "INFO") // The copy for the replica counts as a save.
 	primary.Do("SAVE")
 	primary.Restart()
 

@@ -99,8 +99,12 @@ func TestTheHeaderPermitdCheckChoosesWhichDoubtfulCostsAreRefused(t *testing.T) 
 		daily, check string
 		want         int
 	}{
-		{misspelt, "", 422}, {misspelt, "costs", 422}, {misspelt, "none", 200},
-		{missing, "", 200}, {missing, "costs", 422}, {missing, "none", 200},
+		{misspelt, "", 422},
+		{misspelt, "costs", 422},
+		{misspelt, "none", 200},
+		{missing, "", 200},
+		{missing, "costs", 422},
+		{missing, "none", 200},
 		{missing, "cost", 400},
 	} {
 		s := servertest.Serve(t)

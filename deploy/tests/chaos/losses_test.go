@@ -30,10 +30,14 @@ var (
 	holderTTL = flag.Duration("ttl", 20*time.Second, "the TTL of the leases that are lost")
 )
 
+// floor is how long semaphores with a limit pause at least, if no server saw the cluster work before the loss.
+const floor = 30 * time.Second
+
 // fewLosses names the cases that run without -all-losses.
 var fewLosses = []string{
 	"nodes=1/a lagging replica/a restarted leader after a report",
 	"nodes=1/an empty restart/a new server",
+	"nodes=1/an older snapshot/a new server",
 	"nodes=3/an older snapshot/a follower of a frozen leader",
 	"nodes=3/a second loss during the pause/a follower of a dead leader",
 }
@@ -125,6 +129,9 @@ const serversMax = replicas + 1
 func runLossCase(t *testing.T, nodeCount int, loss loss, arrival arrival) {
 	c := &lossCase{callers: newCallers(newWorld(t)), loss: loss, reconnects: map[*replica]func(){}}
 	defer c.stop()
+	if loss.snapshot != nil && *holderTTL <= floor { // Older data shows the loss, and the floor outlasts the leases.
+		arrival.exception = ""
+	}
 	c.excepted.Store(arrival.exception != "")
 	c.setUp(nodeCount)
 
@@ -137,7 +144,7 @@ func runLossCase(t *testing.T, nodeCount int, loss loss, arrival arrival) {
 		c.awaitEndOfException(arrival.exception)
 	}
 
-	c.expectGrantsBy(c.lostAt + *holderTTL + *slack)
+	c.expectGrantsBy(c.lostAt + max(*holderTTL, floor) + *slack)
 	c.stop()
 	limit := c.currentLimit()
 	if limit != loweredLimit && !arrival.mayNotWarn {

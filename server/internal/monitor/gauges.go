@@ -102,11 +102,12 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	leads     = desc("leader", "1 if this server is the leader.")
-	term      = desc("term", "A number that grows with each election.")
-	connected = desc("leader_connected", "1 if this server is the leader or is connected to it.")
-	recovery  = desc("recovery_remaining_seconds", "The time that is left of the recovery pause.")
-	nodesFull = desc("nodes_full",
+	leads      = desc("leader", "1 if this server is the leader.")
+	term       = desc("term", "A number that grows with each election.")
+	connected  = desc("leader_connected", "1 if this server is the leader or is connected to it.")
+	recovery   = desc("recovery_remaining_seconds", "The time that is left of the recovery pause.")
+	awaitsSave = desc("awaits_save", "1 while the semaphores with a quota grant nothing, because Redis has yet to save.")
+	nodesFull  = desc("nodes_full",
 		"1 on the leader while it refuses new requests because Redis has reached its maxmemory.")
 	nodesAll      = desc("nodes_configured", "The number of nodes.")
 	nodesUp       = desc("nodes_in_quorum", "Nodes that work and are up to date.")
@@ -161,6 +162,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(term, float64(leader.Term))
 	gauge(connected, oneIf(m.sources.Engine.Ready(cancelled) == nil))
 	gauge(recovery, m.sources.Engine.Resting().Seconds())
+	gauge(awaitsSave, oneIf(m.sources.Engine.Recovery().AwaitsSave))
 	gauge(nodesFull, oneIf(m.sources.Engine.Full()))
 	m.collectQuotas(gauge)
 	gauge(nodesAll, float64(len(nodes)))
