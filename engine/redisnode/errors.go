@@ -33,12 +33,13 @@ func explain(err error) error {
 		return err
 	}
 	// Echoed arguments are cut off, because those of AUTH are secret.
-	if command, _, echoed := strings.Cut(answer.Error(), ", with args beginning with"); echoed {
-		_, hungUp := answer.(refusal) // Redis itself keeps the connection after an unknown command.
-		if strings.HasPrefix(command, "ERR unknown command") && !hungUp {
-			return fmt.Errorf("%w: Redis lacks a command, perhaps by rename-command: %s", quorum.ErrInvalidNode, command)
-		}
-		return errors.New(command)
+	withoutArgs, _, echoed := strings.Cut(answer.Error(), ", with args beginning with")
+	_, hungUp := answer.(refusal) // Redis itself keeps the connection after an unknown command.
+	if strings.HasPrefix(withoutArgs, "ERR unknown command") && !hungUp {
+		return fmt.Errorf("%w: Redis lacks a command, perhaps by rename-command: %s", quorum.ErrInvalidNode, withoutArgs)
+	}
+	if echoed {
+		return errors.New(withoutArgs)
 	}
 	word, text, _ := strings.Cut(answer.Error(), " ")
 	// The first text is that of Redis 7.0, and the second that of later versions.
