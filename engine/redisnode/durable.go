@@ -24,7 +24,8 @@ func (s serverInfo) keptData(declared bool) bool {
 
 const (
 	seeSwitchingOn    = "see /docs/redis#switching-appendonly-on"
-	switchedOnWarning = "it seems to have started without appendonly, so it may have loaded an old snapshot: " + seeSwitchingOn
+	switchedOnWarning = "it seems to have started without appendonly, so it may have loaded an old snapshot: " +
+		seeSwitchingOn
 )
 
 // judgeAppendOnly finds out for a new connection whether appendonly was switched on while Redis ran. Redis chooses its
@@ -46,7 +47,8 @@ func (s *serverInfo) followAppendOnly(before serverInfo) {
 	s.firstFilePending = hadNoFile && s.isRewriting()
 }
 
-// isRewriting reports whether Redis is writing a new append-only file, or is about to. It retries a first file that failed.
+// isRewriting reports whether Redis is writing a new append-only file, or is about to, as after a first file
+// has failed.
 func (s serverInfo) isRewriting() bool {
 	return s.info["aof_rewrite_in_progress"] == "1" || s.info["aof_rewrite_scheduled"] == "1"
 }

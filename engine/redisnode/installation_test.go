@@ -96,11 +96,13 @@ func TestOnlyAnInstallationThatRanBesideOursIsRefused(t *testing.T) {
 		stillPolled bool          // stillPolled says that our Redis answered until the end, but without new batches.
 		refused     bool
 	}{
-		"an older one":                      {name: bornAgo(2*year, "them"), refused: true},
-		"a younger one that ran for a day":  {name: bornAgo(24*time.Hour, "them"), refused: true},
-		"one from before a long outage":     {name: bornAgo(2*time.Hour, "them"), unseenFor: time.Hour, refused: true},
-		"a successor during a long outage":  {name: bornAgo(50*time.Minute, "them"), unseenFor: time.Hour},
-		"a successor of an idle Redis":      {name: bornAgo(50*time.Minute, "them"), unseenFor: time.Hour, stillPolled: true},
+		"an older one":                     {name: bornAgo(2*year, "them"), refused: true},
+		"a younger one that ran for a day": {name: bornAgo(24*time.Hour, "them"), refused: true},
+		"one from before a long outage":    {name: bornAgo(2*time.Hour, "them"), unseenFor: time.Hour, refused: true},
+		"a successor during a long outage": {name: bornAgo(50*time.Minute, "them"), unseenFor: time.Hour},
+		"a successor of an idle Redis": {
+			name: bornAgo(50*time.Minute, "them"), unseenFor: time.Hour, stillPolled: true,
+		},
 		"a successor that overlaps briefly": {name: bornAgo(time.Hour+10*time.Second, "them"), unseenFor: time.Hour},
 		"a copy of ours":                    {name: ours},
 		"one without a name":                {},
