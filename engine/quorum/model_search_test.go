@@ -76,6 +76,9 @@ func (m *model) narrate(w world, steps []step) string {
 	if m.follower {
 		lines[0] = "A leads in term 1, and B follows."
 	}
+	if m.stops > 0 {
+		lines[0] = "A has led in term 1, and stopped cleanly. The nodes have not saved that yet."
+	}
 	for _, s := range steps {
 		before := w
 		e := m.apply(&w, s)

@@ -69,8 +69,9 @@ type bounds struct {
 	quorumKeepsData bool
 	// restarts lets nodes restart from snapshots that they took at any moment. Otherwise they are only emptied.
 	restarts bool
-	// stops counts how often a leader stops cleanly. If it is above 0, the nodes are like a default Redis instead. They
-	// save once by themselves and whenever a leader asks, and a loss restarts all of them from their last snapshots.
+	// stops counts how often a leader after A stops cleanly. If it is above 0, A has stopped as the case begins, and the
+	// nodes are like a default Redis. They save once by themselves and whenever a leader asks, and a loss restarts all of
+	// them from their last snapshots.
 	stops uint8
 }
 
@@ -153,7 +154,7 @@ var modelCases = []struct {
 	{
 		name: "one node and clean stops",
 		bounds: bounds{
-			nodes: 1, replicas: 3, elections: 2, electionsEach: 1, polls: 2, losses: 2, stops: 2,
+			nodes: 1, replicas: 3, elections: 2, electionsEach: 1, polls: 1, losses: 1, stops: 1,
 		},
 		reaches: []event{failover, coldStart, keptBudgets},
 	},

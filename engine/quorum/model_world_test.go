@@ -129,7 +129,8 @@ func (m *model) node(w *world, n uint8) *nodeState { return &m.nodeStates[w.node
 
 func (m *model) isQuorum(nodes nodeSet) bool { return nodes.size() > m.nodes/2 }
 
-// start returns the world in which A has been elected on empty nodes, and has listed its followers.
+// start returns the world in which A has been elected on empty nodes, and has listed its followers. In a case
+// with stops, A has then stopped.
 func (m *model) start() (w world) {
 	const a, b = 0, 1
 	m.saveNode() // The empty node gets the ID 0, so all nodes of w are empty.
@@ -164,6 +165,8 @@ func (m *model) start() (w world) {
 	if m.stops > 0 {
 		m.saveToDisks(&w)
 		pollAll(a)
+		m.runReplica(&w, step{action: stopCleanly, replica: a})
+		runA()
 	}
 	return w
 }
