@@ -77,7 +77,7 @@ func TestAPatchChangesWhatItNames(t *testing.T) {
 	}
 }
 
-// The template * is paused. A PUT that does not mention the pause either keeps it or ends it, and warns in both cases.
+// The template * is paused. A PUT that does not mention the pause keeps it, and warns of that.
 func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	t.Parallel()
 	s := servertest.ServeTeam(t)
@@ -90,14 +90,15 @@ func TestDeclaringANameEndsNoPauseUnseen(t *testing.T) {
 	}{
 		{path: apitest.PathOfName("a/new"), body: "limit=5", warning: "a/new stays paused", paused: true},
 		{path: apitest.PathOfName("a/used"), body: "limit=5", warning: "a/used stays paused", paused: true},
-		{
-			path: apitest.PathOfName("a/new"), body: "limit=6", paused: false,
-			warning: "a/new is no longer paused: PUT replaces the whole definition,",
-		},
+		{path: apitest.PathOfName("a/new"), body: "limit=6", warning: "a/new stays paused", paused: true},
+		{path: apitest.PathOfName("a/new"), body: "limit=6&paused=false", paused: false},
+		{path: "/v1/templates/z%2Fa*", body: "limit=5", warning: "z/a* begins paused", paused: true},
+		{path: "/v1/templates/z%2Fa*", body: "limit=6", warning: "the template z/a* stays paused", paused: true},
+		{path: "/v1/templates/z%2Fa*", body: "limit=6&paused=false", paused: false},
 		{path: apitest.PathOfName("a/meant"), body: "limit=5&paused=false", paused: false},
 		{
 			path:    "/v1/templates/z%2F*",
-			body:    "limit=5",
+			body:    "limit=5&paused=false",
 			warning: "the names that z/* takes from the template * are no longer paused",
 			paused:  false,
 		},

@@ -240,6 +240,20 @@ function editedFields(fields, before) {
   return Object.entries(all).filter(([name, text]) => text !== (shown[name] ?? textOf(before, name)))
 }
 
+/**
+ * inheritBudgets completes a tenant's first entry as a PATCH does, so that a new line changes only the budget that it names.
+ * @param {Record<string, Record<string, any>>} shares the tenants' budgets of the form
+ * @param {Record<string, unknown>} before those that the form showed at first
+ */
+function inheritBudgets(shares, before) {
+  for (const [tenant, own] of Object.entries(shares)) {
+    if (Object.hasOwn(before, tenant) || Object.keys(own).length === 0) continue
+    for (const [name, common] of Object.entries(shares["*"] ?? {})) {
+      own[name] = own[name] ? {counts: common.counts, zone: own[name].quota && common.zone, ...own[name]} : common
+    }
+  }
+}
+
 // definition is what a form makes of the one before. A field that was emptied gets its default.
 function definition(fields, before) {
   const d = {...before}
@@ -248,6 +262,7 @@ function definition(fields, before) {
     if (name in budgets) Object.assign(d, readBudgets(fields))
     else d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
   }
+  if (before) inheritBudgets(d.share_budgets ?? {}, before.share_budgets ?? {})
   if (d.slots || fields.limit === "") delete d.limit
   return d
 }

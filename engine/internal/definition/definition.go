@@ -70,6 +70,8 @@ type Definition struct {
 
 	// ObserveOnly grants a request that the limit, a budget or the cap of a share would hold back, and marks its lease.
 	ObserveOnly bool `json:"observe_only,omitempty"`
+	// TrialOf is the pattern of the template from which an edit has copied ObserveOnly. The two trials end together.
+	TrialOf string `json:"trial_of,omitempty"`
 
 	// Pause has the details of Paused. Callers set only its Reason, and semaphore.State fills in the other fields.
 	Pause Pause `json:"pause,omitzero"`

@@ -133,7 +133,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"pause deploy/*", 0, "paused"},
 		{"template ls", 0, "deploy/*\t2\t\tpaused\n"},
 		{"resume deploy/", 0, "warning: deploy/ is one name"},
-		{"template put deploy/* 1", 0, "lost its pause or policies"},
+		{"template put deploy/* 1", 0, "stays paused"},
 		{"create jobs/* 1", 0, "warning: jobs/* is the literal name of one semaphore; to define all"},
 		{"create zero 0 --budget t=1/s", 0, "warning: LIMIT 0 is treated as omitted"},
 		{"template delete deploy/* --yes", 0, ""},

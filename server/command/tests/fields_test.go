@@ -104,6 +104,9 @@ func TestTheClientHasEveryFieldOfTheEnginesDefinition(t *testing.T) {
 		if last := path[len(path)-1]; last == "amount" || last == "window" {
 			continue // The client writes these two as rate, or as quota and per.
 		}
+		if path[0] == "trial_of" {
+			continue // The server sets this field, and tells it with the status.
+		}
 		if !slices.ContainsFunc(paths, func(p []string) bool { return slices.Equal(p, path) }) {
 			t.Errorf("the client lacks the engine's field %q", path)
 		}

@@ -210,17 +210,19 @@ func TestEnforcingATemplateNamesTheSemaphoresThatStayUnlimited(t *testing.T) {
 	testenv.Long(t)
 	s := newShell(t)
 	s.expectOutput("template put api/*/v1 --rate 9/24h --observe-only")
-	s.expectOutput("edit api/acme/v1 --rate 1/24h")
+	s.expectOutput("edit api/acme/v1 --rate 1/24h --observe-only")
+	s.expectOutput("edit api/copied/v1 --rate 1/24h")
 	s.expectOutput("edit api/beta/v1 --rate 1/24h --observe-only=false")
 	s.expectOutput("create api/other 1 --observe-only")
 	s.expectOutput("consume api/plain/v1")
 	s.expectOutput("template edit api/*/v1 --rate 8/24h", "!unlimited")
 	const enforce = "edit --observe-only=false api/acme/v1"
 	const enforced = "templates: {api/*/v1: {budgets: {requests: {rate: 8/24h}}}}\n"
-	s.expectExit(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited", "!beta", "!other", "!plain")
+	s.expectExit(0, enforced, "import - --dry-run", "api/acme/v1 stays unlimited",
+		"!beta", "!other", "!plain", "!copied")
 	s.expectExit(0, enforced+"semaphores: {api/acme/v1: {limit: 1}}", "import - --dry-run --lower", "!stays unlimited")
 	s.expectOutput("template edit api/*/v1 --observe-only=false", "api/acme/v1 stays unlimited",
-		"`permitd "+enforce+"`", "!beta", "!other", "!plain")
+		"`permitd "+enforce+"`", "!beta", "!other", "!plain", "!copied")
 	s.expectOutput(enforce)
 	s.expectOutput("consume api/acme/v1")
 	s.expectExit(cli.ExitNoPermit, "", "consume api/acme/v1")

@@ -21,6 +21,9 @@ import (
 func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 	d := DefinitionOf(before)
 	err := d.unmarshalPatch(patch)
+	if err == nil && params.Names(patch, "share_budgets") {
+		d.completeShareBudgets(before, patch)
+	}
 	d.pausedGiven = params.Names(patch, "paused")
 	d.relative = err == nil && hasRelativeAmount(patch)
 	// With named slots, the limit follows their number, unless the patch changes the limit itself.
@@ -31,6 +34,67 @@ func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 		err = d.changeDisabledSlots(before.LimitsOrNone().DisabledSlots)
 	}
 	return d, err
+}
+
+// completeShareBudgets keeps a PATCH of one budget of a tenant from changing the tenant's other budgets.
+//
+// A tenant's entry replaces the whole entry "*". Say "*" has a daily and a monthly quota, and a patch raises the daily
+// quota of acme, which has no entry yet. Then acme gets a copy of the monthly quota too. If a later patch removes the
+// daily quota again, only that copy is left. So the entry goes, and acme has both quotas of "*" as before.
+func (d *Definition) completeShareBudgets(before *engine.Definition, patch []byte) {
+	var given struct {
+		// A budget that the patch removes has nil in place of its fields.
+		Shares map[string]map[string]map[string]jsontext.Value `json:"share_budgets"`
+	}
+	_ = json.Unmarshal(patch, &given, jsontext.AllowDuplicateNames(true)) // The body was checked already.
+	common := d.ShareBudgets["*"]
+	for tenant, named := range given.Shares {
+		own := d.ShareBudgets[tenant]
+		if tenant == "*" || len(named) == 0 || removesShare(own) { // An empty entry still means no budgets.
+			continue
+		}
+		setsBudget := false
+		for _, fields := range named {
+			setsBudget = setsBudget || fields != nil
+		}
+		if _, hadEntry := before.LimitsOrNone().ShareBudgets[tenant]; !hadEntry {
+			inheritBudgets(own, common, named)
+		} else if !setsBudget && undoesEdit(own, common, before.LimitsOrNone().ShareBudgets[tenant]) {
+			delete(d.ShareBudgets, tenant)
+		}
+	}
+}
+
+// inheritBudgets gives a tenant's first entry, own, the budgets of common that the patch does not name. A budget that
+// it names inherits its zone and what it counts, since the other fields depend on the amount.
+func inheritBudgets(own, common map[string]*Budget, named map[string]map[string]jsontext.Value) {
+	for name, inherited := range common {
+		fields, isNamed := named[name]
+		b := own[name]
+		switch {
+		case inherited == nil:
+		case !isNamed:
+			own[name] = new(*inherited)
+		case b != nil:
+			if fields["zone"] == nil && b.Quota != nil && inherited.toEngine().Window != "" {
+				b.Zone = inherited.Zone
+			}
+			if fields["counts"] == nil {
+				b.Counts = inherited.Counts
+			}
+		}
+	}
+}
+
+// undoesEdit reports whether a patch has removed a budget of the entry had, and has left only copies of common in own.
+func undoesEdit(own, common map[string]*Budget, had map[string]semaphore.Budget) bool {
+	left := engineBudgets(own)
+	for name, b := range left {
+		if common[name] == nil || common[name].toEngine() != b {
+			return false
+		}
+	}
+	return len(left) < len(had)
 }
 
 // NamedPause reports whether d comes from a PATCH that has the field "paused", even with an unchanged value.

@@ -136,6 +136,9 @@ func PauseOf(d *engine.Definition) *Pause {
 type LimitsStatus struct {
 	// The pattern of the template that defines the semaphore.
 	Template string `json:"template,omitempty"`
+	// The pattern of the template from which an edit has copied `observe_only`. Enforcing that template enforces this
+	// semaphore too.
+	TrialOf string `json:"trial_of,omitempty"`
 	// True if a holder is alive but seems to hang: somebody waits, and a lease has lasted over three times as long as
 	// is usual, and longer than the TTL. It is false until the leader has seen three leases end.
 	HeldLong bool `json:"held_long,omitempty"`
@@ -197,6 +200,7 @@ func LimitsStatusOf(s *engine.Semaphore) LimitsStatus {
 	st := &s.Status
 	out := LimitsStatus{
 		Template:   s.Template,
+		TrialOf:    s.Definition.TrialOf,
 		HeldLong:   st.HeldLong,
 		Disabled:   st.Disabled,
 		BackoffMS:  st.Backoff.Milliseconds(),

@@ -45,19 +45,18 @@ func PauseDeleted(name, fallback string) string {
 	return fmt.Sprintf("%s was paused, and now grants again under the template %s", name, fallback)
 }
 
-// StaysPaused is the warning for a name that is declared while it is paused through its template.
+// StaysPaused is the warning for a definition that is put while it is paused, by itself or through its template.
 func StaysPaused(name string) string {
-	return name + " stays paused, also when its template is resumed"
+	return name + " stays paused until it is resumed by name"
 }
 
-// BeginsPaused is the warning for a template that an import creates within the paused template wider.
+// BeginsPaused is the warning for a template that is created within the paused template wider. wider is "" if the user
+// may not see it.
 func BeginsPaused(pattern, wider string) string {
+	if wider == "" {
+		return pattern + " begins paused, like the template that had its names"
+	}
 	return fmt.Sprintf("%s begins paused, like the template %s", pattern, wider)
-}
-
-// PauseReplaced is the warning for a paused template that is replaced by a definition without a pause.
-func PauseReplaced(pattern string) string {
-	return fmt.Sprintf("%s is no longer paused; `%s` pauses it again", pattern, cmdline.Format("pause", pattern))
 }
 
 // FreezeNeedsTemplate is the error for pausing all names of a pattern that has no template. templates has

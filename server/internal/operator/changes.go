@@ -85,6 +85,9 @@ func (op *Handlers) tryPatch(
 		if err := checkCosts(r, &before.Definition, &want); err != nil {
 			return err
 		}
+		if !params.Names(patch, "observe_only") {
+			want.TrialOf = copiedTrial(&before, &want)
+		}
 		return update(func(present *engine.Semaphore) (engine.Definition, error) { return want, checkFresh(present) })
 	})
 	// d may be invalid only because it is stale, as when it still names a policy that was unbound and deleted since.
@@ -93,6 +96,14 @@ func (op *Handlers) tryPatch(
 		err = cmp.Or(checkFresh(&present), err)
 	}
 	return d, before, err
+}
+
+// copiedTrial returns the TrialOf of want, which is an edit of before that has not chosen observe_only itself.
+func copiedTrial(before *engine.Semaphore, want *engine.Definition) string {
+	if !before.Definition.ObserveOnly || !want.ObserveOnly {
+		return ""
+	}
+	return cmp.Or(before.Template, before.Definition.TrialOf)
 }
 
 // storeDefinition checks d, and passes it to store. No policy that d binds can be deleted meanwhile.

@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/httpio"
 	"github.com/permitd/permitd/server/internal/lint"
+	"github.com/permitd/permitd/server/internal/params"
 )
 
 // This file has the handlers for templates. A semaphore that is not declared with a definition of its own follows the
@@ -151,7 +152,8 @@ func (op *Handlers) GetTemplate(w http.ResponseWriter, r *http.Request, who *aut
 //
 //	@Summary		Create a template, or replace its definition
 //	@Description	The definition applies to all semaphores that match the pattern and are not declared, including \
-//	@Description	those that exist already.
+//	@Description	those that exist already. Unless you send `"paused":false`, a paused template stays paused, and a \
+//	@Description	new template within a paused one begins paused.
 //	@ID				put-template
 //	@Tags			semaphores
 //	@Param			pattern			path	string			true	"The template's pattern, in which `*` matches any text."
@@ -171,9 +173,11 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	var d api.Definition
 	pattern, forbidden := patternOf(r, who)
 	condition, err := op.conditionOf(r, pattern, op.templateRev)
-	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &d)); err != nil {
+	text, readErr := httpio.ReadParameters(w, r, &d)
+	if err := cmp.Or(forbidden, err, readErr, params.Unmarshal(text, &d)); err != nil {
 		return err
 	}
+	inheritsPause := !params.Names(text, "paused")
 	present, lookupErr := op.engine.Template(op.ctx, pattern)
 	isNew := lookupErr != nil
 	change := templateChange{given: d}
@@ -181,18 +185,51 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 		// This must come before the change, which replaces the callers' limits by that of the template.
 		change.named = op.namedByCallers(pattern)
 	}
+	var wider semaphore.Template
+	if isNew && inheritsPause {
+		all, err := op.engine.Templates(op.ctx)
+		if err != nil {
+			return err
+		}
+		wider = widerTemplate(all, pattern)
+	}
 	change.mayHaveSpent = isNew && op.takesUsedNames(pattern) // The change may drop the balances that show this.
 	err = op.storeDefinition(&change.given, engine.Definition{}, func(want engine.Definition) error {
 		if err := checkCosts(r, &present.Definition, &want); err != nil {
 			return err
 		}
-		next := func(*semaphore.Template) (engine.Definition, error) { return want, nil }
+		next := func(present *semaphore.Template) (engine.Definition, error) {
+			switch {
+			case !inheritsPause:
+			case present.Definition.Paused:
+				change.pauseWarning = lint.StaysPaused("the template " + pattern)
+				return want.WithPause(true, ""), nil
+			case present.Rev == 0 && wider.Definition.Paused:
+				change.pauseWarning = lint.BeginsPaused(pattern, "")
+				if who.May(auth.ScopeRead) == nil && who.Sees(wider.Pattern) {
+					change.pauseWarning = lint.BeginsPaused(pattern, wider.Pattern)
+				}
+				return want.WithPause(true, wider.Definition.Pause.Reason), nil
+			}
+			return want, nil
+		}
 		return op.updateTemplate(&change, pattern, condition, who, next)
 	})
 	if err != nil {
 		return err
 	}
 	return op.reportTemplateChange(w, r, who, &change)
+}
+
+// widerTemplate returns the most specific other template that covers the whole pattern, or the zero value.
+func widerTemplate(all []semaphore.Template, pattern string) (wider semaphore.Template) {
+	for _, t := range all {
+		covers := lint.TakesNames(pattern, t.Pattern) && semaphore.Matches(t.Pattern, pattern)
+		if covers && (wider.Rev == 0 || semaphore.ComparePatterns(t.Pattern, wider.Pattern) < 0) {
+			wider = t
+		}
+	}
+	return wider
 }
 
 // templateChange is what a PUT or a PATCH has done to a template.
@@ -205,6 +242,8 @@ type templateChange struct {
 	// named and mayHaveSpent describe the names that a new template takes, as they were before.
 	named        map[string]lint.Named
 	mayHaveSpent bool
+	// pauseWarning is set if a PUT has left the template paused without asking for that.
+	pauseWarning string
 }
 
 // updateTemplate calls Engine.UpdateTemplate, and notes the result in change.
@@ -237,6 +276,7 @@ func (op *Handlers) reportTemplateChange(
 	}
 	auditEvent.Reason = withPauseReason(auditEvent.Reason, d.PauseReason)
 	op.events.Record(r, who, auditEvent)
+	op.recordEndedTrials(r, who, &put)
 	w.Header().Set("ETag", etag(put.Rev))
 	answer := templateOf(&put)
 	emptied := semaphore.Status{Emptied: put.Emptied}
@@ -248,8 +288,8 @@ func (op *Handlers) reportTemplateChange(
 		callerWarnings := warnOfCallerLimits(who, pattern, &answer.Definition, c.named)
 		answer.Warnings = slices.Concat(answer.Warnings, takenWarnings, callerWarnings)
 	}
-	if r.Method == http.MethodPut && before.Definition.Paused && !put.Definition.Paused {
-		answer.Warnings = append(answer.Warnings, lint.PauseReplaced(pattern))
+	if c.pauseWarning != "" {
+		answer.Warnings = append(answer.Warnings, c.pauseWarning)
 	}
 	if setsHoldMax(&before.Definition, &put.Definition) {
 		answer.Warnings = append(answer.Warnings, op.warnOfEndlessLeases(who, pattern)...)
@@ -257,6 +297,16 @@ func (op *Handlers) reportTemplateChange(
 	missed := op.warnOfExceptions(r, who, pattern, d, &before.Definition, &put.Definition)
 	answer.Warnings = append(answer.Warnings, missed...)
 	return httpio.SendJSON(w, status, answer)
+}
+
+// recordEndedTrials adds an event for each semaphore that is enforced together with the template t.
+func (op *Handlers) recordEndedTrials(r *http.Request, who *auth.Principal, t *semaphore.Template) {
+	var auditEvents []api.Event
+	for _, name := range t.EndedTrials {
+		reason := "enforced with the template " + t.Pattern
+		auditEvents = append(auditEvents, api.Event{Type: "semaphore_changed", Semaphore: name, Reason: reason})
+	}
+	op.events.RecordFirst(r, who, freezeListedMax, auditEvents)
 }
 
 // PatchTemplate changes the fields that are given.

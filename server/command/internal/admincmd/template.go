@@ -75,9 +75,9 @@ func newTemplatePut() *cobra.Command {
 			}
 			was := before.Definition
 			lostPolicy := was.Policy != nil && d.Policy == nil || len(was.Policy.Steps()) > 1
-			if was.Paused || was.Shadow != nil || lostPolicy {
+			if was.Shadow != nil || lostPolicy {
 				cli.Warn(cmd,
-					"%s was replaced as a whole, and lost its pause or policies; permitd template edit keeps them",
+					"%s was replaced as a whole, and lost its policies; permitd template edit keeps them",
 					args[0])
 			}
 			return printTemplate(r, cmd, after)

@@ -177,3 +177,21 @@ func TestAPolicyOfAFileNeedsOneReadableWasmModule(t *testing.T) {
 		}
 	}
 }
+
+// Two customers were edited during a trial, and the file that enforces the template wants one of them to go on.
+func TestAnImportEndsACopiedTrialUnlessItsFileAsksForIt(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	must(c.PutTemplate(t.Context(), "api/*", client.Definition{Limit: 1, ObserveOnly: true}, 0))
+	must(c.Patch(t.Context(), "api/listed", map[string]any{"limit": 5}))
+	must(c.Patch(t.Context(), "api/unlisted", map[string]any{"limit": 5}))
+
+	const file = "semaphores: {api/listed: {limit: 5, observe_only: true}}\ntemplates: {api/*: {limit: 1}}"
+	expectImport(t, c, Importer{}, file, "changed the template api/*")
+
+	for name, want := range map[string]bool{"api/listed": true, "api/unlisted": false} {
+		if got := must(c.Semaphore(t.Context(), name)).Definition.ObserveOnly; got != want {
+			t.Errorf("%s: got observe_only %t, want %t", name, got, want)
+		}
+	}
+}

@@ -54,6 +54,8 @@ type definitionEntry struct {
 	definedByCallers bool
 	// formerTemplate is the template that has defined the semaphore so far.
 	formerTemplate string
+	// trialOf is the template with whose trial that of the semaphore would end.
+	trialOf string
 	// pausedTemplates has the patterns of the paused templates that a new template overrides for some names.
 	pausedTemplates []string
 	// pausedBy is the narrowest template that covers a new template, if it is paused. Otherwise it is nil.
@@ -183,6 +185,7 @@ func (e *definitionEntry) read(ctx context.Context, c *client.Client, templates 
 	e.createdByRequest = !s.Declared
 	e.definedByCallers = s.Rev > 0 && !s.Declared && s.Status.Template == "" && s.ChangedAt.IsZero()
 	e.formerTemplate = s.Status.Template
+	e.trialOf = s.Status.TrialOf
 	if e.formerTemplate != "" {
 		e.rev = 0
 		e.before = client.Definition{Paused: s.Definition.Paused}
@@ -240,6 +243,19 @@ func (e *definitionEntry) put(
 	}
 	s, err := c.Put(ctx, e.name, d, ifRev)
 	return s.Rev, err
+}
+
+// claimTrial makes a semaphore's trial its own, if the file asks for a trial that an edit has only copied so far.
+// Otherwise a later write of the template could enforce the semaphore, against the file.
+func (e *definitionEntry) claimTrial(ctx context.Context, c *client.Client) error {
+	if e.trialOf == "" || !e.written.ObserveOnly || !e.merged.ObserveOnly {
+		return nil
+	}
+	s, err := c.Patch(ctx, e.name, map[string]any{"observe_only": true})
+	if err == nil && s.Rev == e.rev+1 { // After any other change, the next write must fail and load e again.
+		e.rev = s.Rev
+	}
+	return err
 }
 
 // copyLimits returns a shallow copy of d.Limits, or empty Limits if that is nil.

@@ -277,6 +277,10 @@ func (im *Importer) apply(
 	}
 	var failed []*definitionEntry
 	for _, e := range entries {
+		if err := e.claimTrial(ctx, c); err != nil {
+			problems.add(err, e.section, e.name)
+			return
+		}
 		// The server would log an event even for a PUT that changes nothing.
 		if e.rev > 0 && len(e.changes()) == 0 {
 			continue

@@ -89,7 +89,7 @@ func (f *File) observingSemaphores(ctx context.Context, c *client.Client, patter
 	prefix, _, _ := strings.Cut(pattern, "*")
 	declared := map[string]client.Definition{}
 	for s, err := range c.BriefSemaphores(ctx, prefix) {
-		if err == nil && s.Declared { // An import must not fail for a warning.
+		if err == nil && s.Declared && s.Status.TrialOf != pattern { // An import must not fail for a warning.
 			declared[s.Name] = s.Definition
 		}
 	}
