@@ -6,8 +6,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/servertest"
 )
 

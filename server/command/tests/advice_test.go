@@ -650,7 +650,7 @@ func serveAfterALoss(t *testing.T) string {
 }
 
 // The tenant acme gets a higher daily quota, but no monthly one and no zone. The manual's command has both.
-func TestRaisingOneTenantsQuotaSaysWhatWasForgottenAndThatTheZoneIsLost(t *testing.T) {
+func TestRaisingOneTenantsQuotaForgetsOnlyWhatTheEditRemoves(t *testing.T) {
 	t.Parallel()
 	url := serveInMemory(t)
 	const zone = ",zone=Asia/Tokyo"
@@ -658,18 +658,17 @@ func TestRaisingOneTenantsQuotaSaysWhatWasForgottenAndThatTheZoneIsLost(t *testi
 		"create sms --share-by tenant --share-quota *:calls=100/day"+zone+" --share-budget *:long=2000/300d,counts=calls",
 		"consume sms --cost calls=70"+asAcme, "consume sms --cost calls=70"+asBeta)
 
-	partial := runLine(t, url, "edit sms --share-quota acme:calls=500/day")
+	partial := runLine(t, url, "edit sms --share-quota acme:calls=500/day,zone= --share-budget acme:long=")
 	repeated := runLine(t, url, "edit sms --share-quota acme:calls=600/day")
-	whole := runLine(t, url,
-		"edit sms --share-quota beta:calls=500/day"+zone+" --share-budget beta:long=2000/300d,counts=calls")
+	raised := runLine(t, url, "edit sms --share-quota beta:calls=500/day")
 
 	for _, want := range []string{
 		"the tenant acme of sms has used 70 of the budget long; that is forgotten, because its own budgets replace",
 		"the quota calls of the tenant acme of sms resets in UTC", "give it the zone Asia/Tokyo",
 	} {
-		partial.expectStderr(t, "an entry that lacks a budget and the zone", 0, want)
+		partial.expectStderr(t, "an edit that removes a budget and the zone", 0, want)
 	}
 	expectEqual(t, "the warnings of a later edit", repeated.stderr, "")
-	expectEqual(t, "the warnings of a whole entry", whole.stderr, "")
+	expectEqual(t, "the warnings of an edit that only raises a quota", raised.stderr, "")
 	expectContains(t, "the balances of beta", mustRun(t, "balances", "sms", "beta", "--url", url), "long=1930")
 }

@@ -278,7 +278,7 @@ func TestAnImportSaysThatItLeavesAPause(t *testing.T) {
 	expectRun(t, cli.ExitData, "pause", "semaphores: {db: {limit: 0}}", "import", "-", "--url", url)
 }
 
-func TestTemplatePutWarnsOfAnEndedPauseWithoutTheScopeRead(t *testing.T) {
+func TestTemplatePutKeepsAFreezeWithoutTheScopeRead(t *testing.T) {
 	t.Parallel()
 	tokens := fmt.Sprintf("- {name: ci, sha256: %s, scopes: [operate]}\n", sha256Hex("ci"))
 	url := serve(t, "--data", inMemory, "--tokens", testenv.TempFile(t, tokens))
@@ -287,8 +287,8 @@ func TestTemplatePutWarnsOfAnEndedPauseWithoutTheScopeRead(t *testing.T) {
 	narrower := runLine(t, url, "template put deploy/eu/* 1 --token ci")
 	same := runLine(t, url, "template put deploy/* 1 --token ci")
 
-	narrower.expectStderr(t, "a narrower template", 0, "pause")
-	same.expectStderr(t, "the paused template", 0, "deploy/* is no longer paused")
+	narrower.expectStderr(t, "a narrower template", 0, "deploy/eu/* begins paused")
+	same.expectStderr(t, "the paused template", 0, "deploy/* stays paused")
 }
 
 func TestTheRefusalOfAReasonNamesItsControlCharacter(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/policies"
@@ -60,21 +61,49 @@ func TestAFileNamesAModuleBesideIt(t *testing.T) {
 	}
 }
 
-func TestDeclareLowersALimitOnlyIfThatIsAllowed(t *testing.T) {
+// An operator lowers db by hand, and then the file changes: first in another entry, and then in the limit of db.
+func TestDeclareKeepsAChangeByHandUntilTheFileChangesIt(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	file := testenv.TempFile(t, "semaphores: {db: {limit: 10}}")
-	keeps := serve(t, "--data", inMemory, "--declare", file)
-	lowers := serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
+	dir := t.TempDir()
+	first, keeps := startServer(t, "--data", dir, "--declare", file)
+	overwrites := serve(t, "--data", inMemory, "--declare", file, "--declare-lower")
 	awaitListed := func(url, text string) {
 		awaitOutput(t, text, "ls", "--url", url)
 	}
-	awaitListed(keeps, "db\t10")
-	awaitListed(lowers, "db\t10")
-	testenv.WriteFile(t, file, "semaphores: {db: {limit: 5}, new: {limit: 1}}")
-	awaitListed(lowers, "db\t5")
-	awaitListed(keeps, "db\t10\t0\t10\t0\t0s\tok\nnew")
+	for _, url := range []string{keeps, overwrites} {
+		awaitListed(url, "db\t10")
+		mustRun(t, "resize", "db", "2", "--url", url)
+	}
+	terminate(t, first)
+	testenv.WriteFile(t, file, "semaphores: {db: {limit: 10}, new: {limit: 1}}")
+	keeps = serve(t, "--data", dir, "--declare", file)
+	awaitListed(keeps, "db\t2\t0\t2\t0\t0s\tok\nnew")
+	awaitListed(overwrites, "db\t10")
+
+	testenv.WriteFile(t, file, "semaphores: {db: {limit: 1}}")
+	awaitListed(keeps, "db\t1\t")
 	expectRun(t, cli.ExitConfiguration, "--declare-lower needs --declare", "", "serve", "--declare-lower")
+}
+
+// A rollout lowers db from 10 to 4. An old server restarts in the middle of it, and is then replaced.
+func TestDeclareRestoresTheNewLimitOnceTheOldServerHasLeft(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t)
+	redis := "redis://" + redistest.Start(t).Addr
+	oldFile := testenv.TempFile(t, "semaphores: {db: {limit: 10}}")
+	old, url := startServer(t, "--redis", redis, "--declare", oldFile)
+	awaitOutput(t, "db\t10", "ls", "--url", url)
+	url = serve(t, "--redis", redis, "--declare", testenv.TempFile(t, "semaphores: {db: {limit: 4}}"))
+	awaitOutput(t, "db\t4", "ls", "--url", url)
+	terminate(t, old)
+	old, _ = startServer(t, "--redis", redis, "--declare", oldFile)
+	awaitOutput(t, "db\t10", "ls", "--url", url)
+
+	terminate(t, old)
+
+	awaitOutput(t, "db\t4", "ls", "--url", url)
 }
 
 // exitDrift is the exit code of import --dry-run --exit-code when the server differs from the file.
@@ -145,7 +174,7 @@ func TestATeamsImportEndsNoPauseThatItsTokenCannotSee(t *testing.T) {
 	for _, name := range []string{"deploy/shop", "deploy/shop2"} {
 		expectRun(t, cli.ExitNoPermit, "paused", "", as("acquire", name, "--wait", "0")...)
 	}
-	expectRun(t, 0, "are no longer paused", "templates: {deploy/shop/*: {limit: 2}}", as("import", "-")...)
+	expectRun(t, 0, "begins paused", "templates: {deploy/shop/*: {limit: 2}}", as("import", "-")...)
 }
 
 func TestABlankValueGetsAWarningAndNullDoesNot(t *testing.T) {

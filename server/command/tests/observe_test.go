@@ -246,7 +246,7 @@ func TestTheWarningsOfATrialNameNoSemaphoreToATokenThatMayNotRead(t *testing.T) 
 	token := " --token " + entry.stderr
 	s.expectOutput("acquire job/secret --limit 1 --ttl 1h" + token)
 	s.expectOutput("template put job/* 5 --observe-only"+token, "no longer enforced", "!secret")
-	s.expectOutput("resize job/secret 2" + token)
+	s.expectOutput("edit job/secret 2 --observe-only" + token)
 	s.expectOutput("template edit job/* --observe-only=false"+token, "still only observe", "!secret")
 	s.expectOutput("template put *secret* 77 --budget hidden=1/h" + token)
 	s.expectOutput("pause *secret*" + token)

@@ -69,6 +69,8 @@ type Handlers struct {
 	scanning sync.Mutex
 	// retryLocks orders the changes that have to begin again.
 	retryLocks retryLocks
+	// declarers is used while this server leads.
+	declarers declarers
 }
 
 // New returns the handlers of one server. Their calls to the engine end with ctx.

@@ -66,6 +66,9 @@ type definitionEntry struct {
 	merged client.Definition
 	// refusedLimit is the file's limit if the server's higher limit stays, and otherwise 0.
 	refusedLimit int
+	// record is what a Declarer stores once the server has merged. keptByHand says that merged differs from the file.
+	record     record
+	keptByHand bool
 
 	// callerLimits has the limits that callers have set for names which this template will only observe. It is nil
 	// unless the entry needs the warning lint.CallerLimitsLifted.
@@ -143,6 +146,10 @@ func (im *Importer) load(ctx context.Context, c *client.Client, e *definitionEnt
 	}
 	if err := e.read(ctx, c, templates); err != nil && !isNotFound(err) {
 		return err
+	}
+	if im.once != nil {
+		im.once.mergeEntry(e, im.Lower)
+		return nil
 	}
 	e.merged = e.written
 	e.refusedLimit = e.keepLimit(im.Lower)

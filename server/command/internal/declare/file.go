@@ -1,5 +1,5 @@
 // Package declare is permitd import, export and serve --declare: it reads a file of definitions, compares it with a
-// server, and makes the server agree with it. It talks to the server through the public API only.
+// server, and makes the server agree with it. An import uses only the public API.
 //
 // An import takes these steps:
 //
@@ -10,6 +10,9 @@
 //     (replace.go), and gives each name only its old or its new definition (order.go). A dry run only lists the
 //     changes (preview.go).
 //  4. With Prune, it removes what the file lacks (prune.go).
+//
+// serve --declare imports through a [Declarer] (declarer.go), which keeps what operators have changed since the last
+// import. record.go has its rules, and once.go applies them to the steps above.
 //
 // permitd policy eval and policy test take one semaphore from a file, with [File.Semaphore].
 package declare

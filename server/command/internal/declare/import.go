@@ -38,6 +38,8 @@ type Importer struct {
 
 	// warned has the texts of this import's warnings, without their line numbers.
 	warned map[string]bool
+	// once is set for the imports of a Declarer.
+	once *once
 }
 
 // ForwardWarning passes on a warning of the server, unless the import has given it already with its line.
@@ -53,10 +55,15 @@ func (im *Importer) prunes(name string) bool { return im.Prune && strings.HasPre
 // Import checks f, and applies it to the server. Without Prune, it leaves alone what f does not name. If the check
 // finds a problem, nothing is changed. The exception is a limit that may not be lowered, which is reported after all
 // other changes are made. The error is a *Problems, or an error of c.
-func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error {
+func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) (err error) {
 	ctx = callopt.WithRetry(ctx, (&backoff{warn: im.Warn}).retry)
 	im.warned = map[string]bool{}
 	im.PauseDiffers = false
+	if im.once != nil {
+		if f, err = im.once.begin(ctx, im, c, f); err != nil {
+			return err
+		}
+	}
 	problems := &Problems{file: f}
 	modules, err := im.checkModules(ctx, c, f, problems)
 	if err != nil {
@@ -89,9 +96,15 @@ func (im *Importer) Import(ctx context.Context, c *client.Client, f *File) error
 		im.preview(ctx, c, f, modules.stored, inWriteOrder(entries))
 	default:
 		checker.close() // With serve --declare, the uploads need this process's memory.
+		if err := im.once.saveIntent(ctx, entries); err != nil {
+			return err
+		}
 		im.apply(ctx, c, modules.stored, pins, inWriteOrder(entries), templates, problems)
 		if problems.all != nil {
 			im.warnOfPins(slices.Concat(entries, pins.pruned))
+		}
+		if err := im.once.finish(ctx, im, entries, problems.all == nil); err != nil {
+			return err
 		}
 	}
 	if problems.all == nil && im.Prune {

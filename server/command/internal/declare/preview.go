@@ -147,11 +147,12 @@ func (e *definitionEntry) warnings(f *File) []lint.Warning {
 			add(text)
 		}
 	}
-	if !d.ObserveOnly && slices.ContainsFunc(e.replaces, func(old client.Definition) bool { return old.ObserveOnly }) {
+	observed := slices.ContainsFunc(e.replaces, func(old client.Definition) bool { return old.ObserveOnly })
+	if observed && !e.merged.ObserveOnly {
 		add(lint.Enforced(e.name), "observe_only")
 	}
 	for _, old := range e.replaces {
-		for _, text := range lint.Lifted(e.name, old, d) {
+		for _, text := range lint.Lifted(e.name, old, e.merged) {
 			add(text, "observe_only")
 		}
 	}

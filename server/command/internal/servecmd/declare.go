@@ -9,9 +9,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/permitd/permitd/policies"
@@ -19,6 +21,7 @@ import (
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/command/internal/declare"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/memlimit"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
@@ -111,26 +114,32 @@ func (s *serveOptions) declareLoop(
 	if s.tlsCert != "" {
 		scheme = "https://"
 	}
-	// An import raises limits, but lowers them only with --declare-lower, since an operator may have raised one by
-	// hand.
-	im := &declare.Importer{
+	// With --declare-lower, the file wins at every import. Otherwise the newer decision does.
+	im := declare.Importer{
 		Lower:     s.declareLower,
 		LowerFlag: "--declare-lower",
 		Report:    func(change string) { log.Info("--declare: " + change) },
 		Warn:      func(text string) { log.Warn("--declare: " + text) },
 	}
-	c, err := client.New(client.Config{
-		URL:   scheme + localAddress(at),
-		Token: s.declareToken,
-		// The server is this very process.
-		TLS: &tls.Config{InsecureSkipVerify: true},
-		Log: cli.WarningLog(im.ForwardWarning),
-	})
+	url := scheme + localAddress(at)
+	ownTLS := &tls.Config{InsecureSkipVerify: true} // The server is this very process.
+	var declarer *declare.Declarer
+	forwardWarning := func(text string) { declarer.ForwardWarning(text) }
+	c, err := client.New(client.Config{URL: url, Token: s.declareToken, TLS: ownTLS, Log: cli.WarningLog(forwardWarning)})
 	if err != nil {
 		log.Error("--declare: " + err.Error())
 		return
 	}
 	defer c.Close()
+	reports := &http.Client{Transport: &http.Transport{TLSClientConfig: ownTLS.Clone()}}
+	defer reports.CloseIdleConnections()
+	declarer = declare.NewDeclarer(im, c, declare.HTTPReporter(reports, url, s.declareToken))
+	recheck := make(chan struct{}, 1)
+	var heartbeats sync.WaitGroup
+	defer heartbeats.Wait()
+	if len(s.redis) > 0 { // The embedded store has no other servers.
+		heartbeats.Go(func() { sendHeartbeats(ctx, declarer, recheck) })
+	}
 	for ctx.Err() == nil {
 		// Ready waits for a quorum, but fails at once if an operator must act, as for a missing right on Redis.
 		if srv.Ready(ctx) != nil {
@@ -140,6 +149,9 @@ func (s *serveOptions) declareLoop(
 		var d *declare.File
 		select {
 		case d = <-s.pendingImport:
+		case <-recheck:
+			recheckDeclared(ctx, declarer, recheck, log)
+			continue
 		case <-ctx.Done():
 			return
 		}
@@ -149,7 +161,7 @@ func (s *serveOptions) declareLoop(
 			log.Error("--declare: " + err.Error())
 			continue
 		}
-		err := declare.WithExitCode(im.Import(ctx, c, d))
+		err := declare.WithExitCode(declarer.Import(ctx, d))
 		if ctx.Err() != nil { // The server stops, and must not decide the delayed acquires by half of the file.
 			return
 		}
@@ -159,17 +171,57 @@ func (s *serveOptions) declareLoop(
 			time.Sleep(time.Second)
 			continue
 		}
-		// Without --declare-lower, a limit that the file would lower stays as it is, and Import returns that as a
+		// A higher limit stays if the cluster has no record of its entry yet, and Import returns that as a
 		// problem. The rest of the file was imported, so such problems alone are logged but do not count as a failure.
 		problems, _ := errors.AsType[*declare.Problems](err)
 		onlyLimits := problems != nil && problems.OnlyLimits
 		s.importFailed.Store(err != nil && !onlyLimits)
 		s.firstImport.end()
 		if err != nil {
-			for line := range strings.SplitSeq(err.Error(), "\n") {
-				log.Error("--declare: " + line)
-			}
+			logImportError(log, err)
 		}
+	}
+}
+
+// sendHeartbeats reports to the leader until ctx ends, and signals recheck when the running servers' files have changed.
+func sendHeartbeats(ctx context.Context, declarer *declare.Declarer, recheck chan<- struct{}) {
+	tick := time.NewTicker(api.DeclareReportInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if declarer.Heartbeat(ctx) {
+			askForRecheck(recheck)
+		}
+	}
+}
+
+func askForRecheck(recheck chan<- struct{}) {
+	select {
+	case recheck <- struct{}{}:
+	default:
+	}
+}
+
+// recheckDeclared replaces what a server has applied that has left since. If the cluster is unavailable, it asks for
+// another recheck.
+func recheckDeclared(ctx context.Context, declarer *declare.Declarer, recheck chan<- struct{}, log *slog.Logger) {
+	switch err := declare.WithExitCode(declarer.Recheck(ctx)); {
+	case err == nil, ctx.Err() != nil:
+	case cli.ExitCode(err) == cli.ExitUnavailable:
+		askForRecheck(recheck)
+		time.Sleep(time.Second)
+	default:
+		logImportError(log, err)
+	}
+}
+
+func logImportError(log *slog.Logger, err error) {
+	for line := range strings.SplitSeq(err.Error(), "\n") {
+		log.Error("--declare: " + line)
 	}
 }
 

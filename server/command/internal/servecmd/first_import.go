@@ -10,7 +10,7 @@ import (
 const firstImportWaitMax = 10 * time.Second
 
 // firstImport tracks the import of --declare into a store that was never used. Acquires must wait for that import. Say
-// the file limits db to 2, but a job with --limit 50 comes first. The limit would stay 50, since imports lower none.
+// the file limits db to 2, but a job with --limit 50 comes first. Then 50 jobs could start before the import.
 // It is safe for concurrent use.
 type firstImport struct {
 	mu sync.Mutex

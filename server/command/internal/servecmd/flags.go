@@ -118,7 +118,7 @@ func (s *serveOptions) addFlags(cmd *cobra.Command) {
 	flags.StringVar(&s.declare, "declare", "",
 		"YAML file of semaphores, templates and policies; the server imports it at the start and whenever it changes")
 	flags.BoolVar(&s.declareLower, "declare-lower", false,
-		"let --declare lower limits, too")
+		"let the file of --declare replace changes by hand at every import, and lower any limit")
 	flags.IntVar(&s.maxSemaphores, "max-semaphores", 100_000,
 		"how many semaphores callers may create by asking for them")
 	flags.IntVar(&s.maxConnections, "max-connections", 0,

@@ -1,0 +1,98 @@
+package operator
+
+import (
+	"encoding/json"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/httpio"
+)
+
+// This file is the leader's side of serve --declare. The leader stores the records of applied entries, lets one server
+// import at a time, and knows which files the running servers have. Package declare gives the records their meaning.
+
+// declareReportLasts is how long a server counts as running after its last report.
+const declareReportLasts = 4 * api.DeclareReportInterval
+
+// declarers has the servers with --declare that have reported lately. It is only in memory, and safe for concurrent use.
+type declarers struct {
+	mu       sync.Mutex
+	byServer map[string]declarer
+	// since is when this leader began to get reports.
+	since time.Time
+	// turn is the server that may import, if it is still in byServer.
+	turn string
+}
+
+type declarer struct {
+	file       string
+	reportedAt time.Time
+}
+
+// note takes a report, and returns the answer without its records.
+func (d *declarers) note(now time.Time, report *api.DeclareReport) (answer api.DeclareAnswer) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	maps.DeleteFunc(d.byServer, func(_ string, s declarer) bool { return now.Sub(s.reportedAt) > declareReportLasts })
+	if len(d.byServer) == 0 {
+		d.byServer = map[string]declarer{}
+		d.since = now
+	}
+	d.byServer[report.Server] = declarer{file: report.File, reportedAt: now}
+	if _, isRunning := d.byServer[d.turn]; !isRunning || d.turn == report.Server {
+		d.turn = ""
+		if report.Importing {
+			d.turn = report.Server
+			answer.HasTurn = true
+		}
+	}
+	if now.Sub(d.since) >= declareReportLasts {
+		for _, s := range d.byServer {
+			answer.Files = append(answer.Files, s.file)
+		}
+		slices.Sort(answer.Files)
+		answer.Files = slices.Compact(answer.Files)
+	}
+	return answer
+}
+
+// NoteDeclareReport answers the report of a server with --declare.
+func (op *Handlers) NoteDeclareReport(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
+	body, err := httpio.ReadBody(w, r, engine.BatchMax)
+	if err != nil {
+		return err
+	}
+	var report api.DeclareReport
+	if json.Unmarshal(body, &report) != nil || report.Server == "" {
+		return api.BadRequest("", "this route is only for the reports of permitd serve --declare")
+	}
+	answer := op.declarers.note(time.Now(), &report)
+	var entries []engine.Entry
+	for key, record := range report.Records {
+		entries = append(entries, engine.Entry{Key: engine.DeclaredPrefix + key, Value: record})
+	}
+	if len(entries) > 0 {
+		write := func(func(string) string) ([]engine.Entry, error) { return entries, nil }
+		if err := op.engine.Change(op.ctx, write); err != nil {
+			return err
+		}
+	}
+	if report.ReadRecords && answer.HasTurn {
+		stored, err := op.engine.Read(op.ctx, engine.DeclaredPrefix)
+		if err != nil {
+			return err
+		}
+		answer.Records = map[string]string{}
+		for key, record := range stored {
+			answer.Records[strings.TrimPrefix(key, engine.DeclaredPrefix)] = record
+		}
+	}
+	return httpio.SendJSON(w, http.StatusOK, answer)
+}
