@@ -142,3 +142,32 @@ func BenchmarkRefusedTry(b *testing.B) {
 		}
 	}
 }
+
+// benchmarkNamedRate repeats a consume like a, after a first one has created its name.
+func benchmarkNamedRate(b *testing.B, a Acquire) {
+	s, now := New(1), time.Duration(0)
+	a.Wants, a.Consume = []Want{{Semaphore: "api", Permits: 1}}, true
+	s.Acquire(now, Acquire{ID: "first", Wants: a.Wants, Consume: true, Rate: a.Rate, LongerRates: a.LongerRates})
+	s.Take()
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i++ {
+		now += 20 * time.Microsecond
+		a.ID = strconv.Itoa(i)
+		s.Acquire(now, a)
+		if _, events := s.Take(); events[0].Granted == nil {
+			b.Fatalf("the consume got %+v, want a grant", events[0])
+		}
+	}
+}
+
+// BenchmarkPeek is to be compared with BenchmarkConsumeThatRepeatsItsRate.
+func BenchmarkPeek(b *testing.B) {
+	benchmarkNamedRate(b, Acquire{Rate: &Budget{Amount: AmountMax, Per: time.Hour}, Peek: true})
+}
+
+// BenchmarkConsumeWithTwoRates compares a list with the slower of its rates, which refills too slowly to be prepaid.
+func BenchmarkConsumeWithTwoRates(b *testing.B) {
+	fast, slow := Budget{Amount: AmountMax, Per: time.Second}, Budget{Amount: 1000, Per: 24 * time.Hour, Burst: AmountMax}
+	b.Run("SlowerAlone", func(b *testing.B) { benchmarkNamedRate(b, Acquire{Rate: &slow}) })
+	b.Run("List", func(b *testing.B) { benchmarkNamedRate(b, Acquire{Rate: &fast, LongerRates: []Budget{slow}}) })
+}

@@ -238,9 +238,9 @@ func (s *State) report(semaphores []*semaphore, permits []Permits, cost map[stri
 // waiterReport is report for a request that has been a waiter until now.
 func (s *State) waiterReport(r *request) *Report {
 	report := s.report(r.semaphores, r.lease.Permits, r.waiter.cost, r.waiter.rate != nil)
-	if r.waiter.alternatesRate {
+	if r.waiter.rate != nil && r.semaphores[0].rateHistory.overlaps() {
 		report = cmp.Or(report, &Report{})
-		report.warn(alternatingRatesWarning)
+		report.warn(overlapWarning)
 	}
 	return report
 }

@@ -77,6 +77,7 @@ func (s *State) Put(
 	if created && sem.budgets.FullAt() <= s.now { // The budgets from the template are full, so the new ones begin full.
 		sem.budgets = budget.Balance{OnChange: sem.budgets.OnChange}
 	}
+	sem.rateHistory = nil
 	if !sem.declared {
 		sem.declared = true
 		sem.undeclared = false

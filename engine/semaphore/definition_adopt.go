@@ -55,14 +55,16 @@ func (s *State) Undeclare(now time.Duration, at time.Time, name string, c Condit
 	return s.describeInDetail(sem), nil
 }
 
-// CallersCanName reports whether d has only what a request can name, which is a limit and a plain rate, and perhaps a
-// description. d must have its defaults filled in.
+// CallersCanName reports whether d has only what a request can name, which is a limit and a list of plain rates, and
+// perhaps a description. d must have its defaults filled in.
 func CallersCanName(d *Definition) bool {
-	var a Acquire
-	if rate, ok := d.LimitsOrNone().Budgets[rateBudget]; ok && budget.IsPlainRate(rate) {
-		a.Rate = &rate
+	rates := RatesOf(d)
+	for i, b := range rates {
+		if !budget.IsPlainRate(b) || (i > 0 && b.Per <= rates[i-1].Per) {
+			return false
+		}
 	}
-	return definition.Equal(a.withRate(Definition{Limit: d.Limit, Description: d.Description}), d)
+	return definition.Equal(withRates(Definition{Limit: d.Limit, Description: d.Description}, rates), d)
 }
 
 // ownerless reports whether sem still has the definition of a deleted template, or of a former declaration.
@@ -70,7 +72,7 @@ func (sem *semaphore) ownerless() bool { return sem.orphaned || sem.undeclared }
 
 // ownDefinition returns the definition with which a would create a semaphore.
 func (a *Acquire) ownDefinition() Definition {
-	return a.withRate(Definition{Limit: a.Limit})
+	return withRates(Definition{Limit: a.Limit}, a.rates())
 }
 
 // mayAdopt reports whether a, which names a limit or a rate, may give sem its own definition. It may change the rate.
@@ -126,7 +128,8 @@ func (q *queue) lastWaiter(most int, matches func(*waiter) bool) (last *request)
 
 // naming returns a request that names the same definition as the waiter r, for the same user.
 func (r *request) naming() *Acquire {
-	return &Acquire{Limit: r.waiter.limit, Rate: r.waiter.rate, Holder: r.lease.Holder}
+	w := r.waiter
+	return &Acquire{Limit: w.limit, Rate: w.rate, LongerRates: w.longerRates, Holder: r.lease.Holder}
 }
 
 // namedByWaiters returns Status.NamedByWaiters.
@@ -149,6 +152,7 @@ func (s *State) adopt(sem *semaphore, d Definition, by *Holder) {
 	sem.memory = s.memory.Charge(sem.creator, 0) // redefine sets the amount.
 	s.disown(sem)
 	sem.changedAt, sem.changedBy = time.Time{}, ""
+	sem.budgets.Inherit(inheritedBuckets(&sem.budgets, d.LimitsOrNone().Budgets))
 	s.redefine(sem, d)
 }
 

@@ -2,11 +2,14 @@ package semaphore
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/engine/internal/shellword"
 )
 
 // A request may name a rate, as it may name a limit. But a different rate replaces the old one, because a program's old
@@ -14,53 +17,11 @@ import (
 //
 // Say sms has 10/h, and 3 tokens left. Its creator names 100/h: sms still has 3 tokens, and refills faster from now on.
 // The creator names 10/h,burst=2: sms has 2 tokens. Another user who names any other rate gets ErrLimitMismatch.
-
-// rateBudget is the name of the budget that Acquire.Rate defines.
-const rateBudget = "requests"
+// definition_rate_overlap.go says what happens if a replaced rate is named again.
 
 // replacementPause is the shortest time between two replacements of a rate while more than itemsPerSlice requests wait.
 // A replacement may walk the queue, so one caller could otherwise stall the leader by alternating between two rates.
 const replacementPause = time.Second
-
-// A program that checks 10/day and then 50/s under one name gets neither, because each rate replaces the other. One
-// replacement looks like a deployment. So the leader remembers the replaced rates, and warns when one of them is back.
-const (
-	// replacedRateKept is how long a replaced rate is remembered. It covers a job that runs once an hour.
-	replacedRateKept = 2 * time.Hour
-	// replacedRatesMax bounds State.replacedRates. When that is full, it starts again empty.
-	replacedRatesMax = 1000
-
-	alternatingRatesWarning = "requests alternate between rates under one name, but a name has one rate, so each " +
-		"replaces the other; unless a deployment causes this, give each rate a name of its own"
-)
-
-// namedRate is a rate that a semaphore has had.
-type namedRate struct {
-	semaphore     string
-	amount, burst int64
-	per           time.Duration
-}
-
-// validateRate is the part of Validate that concerns Rate.
-func (a *Acquire) validateRate() error {
-	switch {
-	case a.Rate == nil:
-		return nil
-	case len(a.Wants) > 1:
-		return invalid("rate", "is for one semaphore; to use several together, declare their rates and leave it out")
-	case !budget.IsPlainRate(*a.Rate):
-		return invalid("rate", "must be an amount of 1 to 2^53 per 1ms to 366d, with a burst of at most 2^53")
-	}
-	return nil
-}
-
-// withRate returns d with its defaults, and with the rate of a if a names one.
-func (a *Acquire) withRate(d Definition) Definition {
-	if a.Rate != nil {
-		d.Limits = &Limits{Budgets: map[string]Budget{rateBudget: *a.Rate}}
-	}
-	return d.WithDefaults()
-}
 
 // definedByCallers reports whether sem has its definition from requests, and not from an operator or a template.
 func (sem *semaphore) definedByCallers() bool {
@@ -75,36 +36,93 @@ func (sem *semaphore) hasOnlyCallersRate() bool {
 	return sem.hasCallersRate() && sem.def.Limit == LimitMax
 }
 
-// differsInRate reports whether a asks to add a rate to sem or to replace it. A waiter that comes back does not ask for
-// a replacement, since its rate may be older than the current one.
-func (sem *semaphore) differsInRate(a *Acquire) bool {
-	if a.Rate == nil {
+// hasRatesOf reports whether a names exactly the rates that requests have given sem. a must name a rate.
+func (sem *semaphore) hasRatesOf(a *Acquire) bool {
+	budgets := sem.def.LimitsOrNone().Budgets
+	if !sem.definedByCallers() || len(budgets) != a.rateCount() {
 		return false
 	}
-	current, hasRate := sem.def.LimitsOrNone().Budgets[rateBudget]
-	same := a.Rate.Amount == current.Amount && a.Rate.Per == current.Per && a.Rate.Capacity() == current.Capacity()
-	return !hasRate || (!same && a.Arrival == 0)
+	for i := range len(budgets) {
+		if !sameRate(budgets[rateBudgetName(i)], *a.rateAt(i)) {
+			return false
+		}
+	}
+	return true
+}
+
+// ownsRates reports whether a user may add, replace and refill the rates that requests give sem.
+func (sem *semaphore) ownsRates(by *Holder) bool {
+	return by.Principal == sem.creator && by.Realm == sem.creatorRealm
+}
+
+// planRates returns the rates that requests have given sem after a, and their history. Each is nil if it stays as it
+// is. planRates changes nothing.
+func (s *State) planRates(sem *semaphore, a *Acquire) (rates []Budget, history rateHistory, err *Error) {
+	if a.Rate == nil || (sem.hasRatesOf(a) && !sem.rateHistory.overlaps()) {
+		return nil, nil, nil
+	}
+	current, named := sem.named().Rates, a.rates()
+	isForeign := func(b Budget) bool {
+		return !slices.ContainsFunc(current, func(inForce Budget) bool { return sameRate(inForce, b) })
+	}
+	switch isOwner := sem.ownsRates(&a.Holder); {
+	case current != nil && a.Arrival != 0: // The rate of a waiter that comes back may be older than the current one.
+		return nil, nil, nil
+	case !isOwner && slices.ContainsFunc(named, isForeign):
+		return nil, nil, sem.rateMismatch()
+	case current == nil:
+		return named, nil, nil
+	case !isOwner || s.now < sem.queue.rateKeptUntil:
+		return nil, nil, nil
+	}
+	history = sem.rateHistory.after(s.now, current, named)
+	rates = history.inForce()
+	switch {
+	case len(rates) > BudgetsMax:
+		return nil, nil, tooManyRates(sem)
+	case sameRates(rates, current):
+		return nil, history, nil
+	}
+	return rates, history, nil
+}
+
+func tooManyRates(sem *semaphore) *Error {
+	return invalid("rate", "would give %s more than %d budgets; name fewer rates", sem.name, BudgetsMax)
+}
+
+// noteRates enters the rates of a in the history of its semaphore, which callers define. Call it before create.
+func (s *State) noteRates(a *Acquire) {
+	if sem, exists := s.semaphores.Get(a.Wants[0].Semaphore); exists && sem.definedByCallers() {
+		_, history, _ := s.planRates(sem, a)
+		s.setRateHistory(sem, history)
+	}
+}
+
+// setRateHistory applies a history from planRates, which may be nil.
+func (s *State) setRateHistory(sem *semaphore, history rateHistory) {
+	if history != nil {
+		sem.rateHistory = history
+		s.setAlarm(&sem.alarm, history.nextExpiry())
+	}
 }
 
 // revised returns sem, which callers have defined, if a leaves its definition alone. Otherwise it returns a preview
-// with the rate or the first limit of a. The request is checked against that preview before create applies it.
+// with the rates or the first limit of a. The request is checked against that preview before create applies it.
 func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
-	setsLimit := a.Limit != 0 && a.Limit != LimitMax && sem.hasOnlyCallersRate()
-	setsRate := sem.differsInRate(a)
-	isCreator := a.Holder.Principal == sem.creator && a.Holder.Realm == sem.creatorRealm
-	if setsRate && !isCreator {
-		return nil, sem.rateMismatch()
+	addsLimit := a.Limit != 0 && a.Limit != LimitMax && sem.hasOnlyCallersRate()
+	rates, _, err := s.planRates(sem, a)
+	if err != nil {
+		return nil, err
 	}
-	setsRate = setsRate && s.now >= sem.queue.rateKeptUntil
-	if !setsLimit && !setsRate {
+	if !addsLimit && rates == nil {
 		return sem, nil
 	}
 	d := sem.def
-	if setsLimit {
+	if addsLimit {
 		d.Limit = a.Limit
 	}
-	if setsRate {
-		d = a.withRate(d)
+	if rates != nil {
+		d = withRates(d, rates)
 	}
 	if !sem.def.HasBudgets() {
 		if err := s.makeRoomForRate(a); err != nil {
@@ -114,11 +132,11 @@ func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 	return s.newSemaphore(sem.name, d), nil
 }
 
-// rateMismatch returns the error for a user who names another rate than that of sem, and is not its creator.
+// rateMismatch returns the error for a user who names another rate than that of sem, and does not own it.
 func (sem *semaphore) rateMismatch() *Error {
 	current := "no rate"
-	if b, ok := sem.def.LimitsOrNone().Budgets[rateBudget]; ok {
-		current = fmt.Sprintf("the rate %d/%v,burst=%d", b.Amount, b.Per, b.Capacity())
+	if rates := sem.named().Rates; rates != nil {
+		current = "the rate " + ratesText(rates)
 	}
 	return &Error{
 		Kind:      ErrLimitMismatch.Kind,
@@ -206,35 +224,21 @@ func (s *State) applyRevision(sem *semaphore, d Definition) {
 	if d.Limit != sem.def.Limit || !sem.def.HasBudgets() {
 		sem.rev++
 	}
+	sem.budgets.Inherit(inheritedBuckets(&sem.budgets, d.LimitsOrNone().Budgets))
+	s.redefineForRequests(sem, d)
+}
+
+// setRates replaces the rates that requests have given sem.
+func (s *State) setRates(sem *semaphore, rates []Budget) {
+	s.applyRevision(sem, withRates(sem.def, rates))
+}
+
+// redefineForRequests is redefine for a change that any request may cause.
+func (s *State) redefineForRequests(sem *semaphore, d Definition) {
 	if sem.queue.len() > itemsPerSlice {
 		sem.queue.rateKeptUntil = s.now + replacementPause
 	}
-	sem.usedAt = s.now
 	s.redefine(sem, d)
-}
-
-// noteReplacement remembers the rate that preview is about to replace, if any. It reports whether the new or the old
-// rate was replaced a short time ago. The old rate can be back because the name was forgotten and created again.
-func (s *State) noteReplacement(preview *semaphore) (alternates bool) {
-	sem, exists := s.semaphores.Get(preview.name)
-	if !exists || !sem.hasCallersRate() {
-		return false
-	}
-	old, next := sem.namedRate(), preview.namedRate()
-	if old == next {
-		return false
-	}
-	alternates = s.now < max(s.replacedRates[old], s.replacedRates[next])
-	if len(s.replacedRates) >= replacedRatesMax {
-		clear(s.replacedRates)
-	}
-	s.replacedRates[old] = s.now + replacedRateKept
-	return alternates
-}
-
-func (sem *semaphore) namedRate() namedRate {
-	b := sem.def.LimitsOrNone().Budgets[rateBudget]
-	return namedRate{semaphore: sem.name, amount: b.Amount, burst: b.Capacity(), per: b.Per}
 }
 
 // declarationAdvice returns the command that makes sem, which has a rate from callers, also count these costs. It
@@ -242,11 +246,11 @@ func (sem *semaphore) namedRate() namedRate {
 // the name exists, and permitd edit fails once the name is forgotten.
 func (sem *semaphore) declarationAdvice(names []string, cost map[string]int64) string {
 	rate := sem.def.Limits.Budgets[rateBudget]
-	args := []string{"--rate", rateText(rate)}
+	args := []string{"--rate", shellword.Quote(ratesText(RatesOf(&sem.def)))}
 	if sem.def.Limit < LimitMax {
 		args = append(args, "--limit", strconv.Itoa(sem.def.Limit))
 	}
-	budgets := map[string]Budget{rateBudget: rate}
+	budgets := maps.Clone(sem.def.Limits.Budgets)
 	for _, name := range names {
 		b := rate
 		for b.Capacity() < cost[name] { // The rate was not meant for this cost, and would refuse it.

@@ -59,7 +59,7 @@ func (s *State) forgettableAt(sem *semaphore) time.Duration {
 	if sem.mustStayLoaded() || s.wouldLoseState(sem) {
 		return Never
 	}
-	at := max(sem.budgets.FullAt(), sem.usageAwaitedUntil)
+	at := max(sem.budgets.FullAt(), sem.rateHistory.neededUntil(), sem.usageAwaitedUntil)
 	if s.waitersMayReturn(sem) {
 		at = max(at, s.loadedAt+ReturnMax)
 	}

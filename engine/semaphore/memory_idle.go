@@ -48,7 +48,7 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	}
 	until := sem.usedAt + idleTimeout
 	if !unloadEarly {
-		until = max(until, sem.budgets.FullAt())
+		until = max(until, sem.budgets.FullAt(), sem.rateHistory.neededUntil())
 	}
 	switch {
 	case sem.orphaned && s.waitersMayReturn(sem):

@@ -43,11 +43,7 @@ func (a *Acquire) Footprint() int {
 	for _, want := range a.Wants {
 		n += wantBytes + len(want.Semaphore) + 2*len(want.Note.Reason)
 	}
-	n += costFootprint(a.Cost)
-	if a.Rate != nil {
-		n += entryBytes
-	}
-	return n
+	return n + costFootprint(a.Cost) + entryBytes*a.rateCount()
 }
 
 // overHTTP reports whether the request has an HTTP connection of its own.

@@ -76,7 +76,7 @@ func (s *State) Gather(gathering bool) {
 // Premature reports whether a is a new request with Wait 0 that would be refused only because the leader gathers. The
 // caller should hold it back until Gather(false). A request with a Stay is queued instead, and so keeps its position.
 func (s *State) Premature(a *Acquire) bool {
-	if !s.gathering || a.Wait != 0 || a.Stay != 0 {
+	if !s.gathering || a.Wait != 0 || a.Stay != 0 || a.Peek || a.Refill {
 		return false
 	}
 	r, _ := s.findRepeated(a)

@@ -94,6 +94,7 @@ func (s *State) create(sem *semaphore, by *Holder, needed []*semaphore) *semapho
 		if old.ownerless() {
 			s.adopt(old, sem.def, by)
 		} else {
+			old.usedAt = s.now
 			s.applyRevision(old, sem.def)
 		}
 		return old

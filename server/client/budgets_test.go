@@ -115,7 +115,7 @@ func TestANameForEachUserLogsEachMistakeOnce(t *testing.T) {
 	}
 	c.Close() // It waits for the log.
 
-	for _, warning := range []string{"a name has one rate", "you probably mean cost", "--budget tokens="} {
+	for _, warning := range []string{"requests name different rates", "you probably mean cost", "--budget tokens="} {
 		if n := strings.Count(log.String(), warning); n != 1 {
 			t.Errorf("got %q %d times, want it once in:\n%s", warning, n, log.String())
 		}

@@ -118,7 +118,7 @@ func TestOnlyTheCreatorAddsOrChangesARate(t *testing.T) {
 		assert.Contains(t, s.operate(409, "POST", db+"/consume", "rate=1/h"), `"limit_mismatch"`, "db has no rate")
 		s.consume(200, "rate=10/h")
 		assert.Contains(t, s.operate(409, "POST", db+"/consume", "rate=1/h"),
-			`"limit_mismatch"`, `"field":"rate"`, "db has the rate 10/1h0m0s,burst=10")
+			`"limit_mismatch"`, `"field":"rate"`, "db has the rate 10/1h0m0s,")
 		s.operate(200, "POST", db+"/consume", "rate=10/1h0m0s,burst=10")
 		s.expectDB(`"rate":"10/1h"`, balanceOf(8))
 	})
@@ -224,16 +224,16 @@ func TestARateThatComesBackGetsAWarningButAChangeGetsNone(t *testing.T) {
 		"three rates":        {"rate=10/day rate=9/h rate=50/s rate=10/day", true},
 		"two bursts":         {"rate=9/h rate=9/h,burst=5 rate=9/h", true},
 		"a refusal":          {"rate=1/day rate=9/h rate=1/day", true},
-		"a forgotten name":   {"rate=10/day rate=50/s 1h rate=10/day rate=50/s", true},
+		"an hour later":      {"rate=10/day rate=50/s 1h rate=10/day", true},
 		"one change":         {"rate=10/day rate=50/s rate=50/s", false},
 		"two changes":        {"rate=10/day rate=20/day rate=30/day", false},
-		"a later rollback":   {"rate=10/300d rate=20/300d 3h rate=10/300d", false},
+		"a later rollback":   {"rate=10/h rate=20/300d 3h rate=10/h", false},
 		"another spelling":   {"rate=60/h rate=60/60m,burst=60 rate=60/h", false},
 		"a limit and a rate": {"rate=10/day limit=5 rate=10/day&limit=5 rate=20/day", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onRateServer(t, func(t *testing.T, s rateServer) {
-				const warning = "a name has one rate"
+				const warning = "requests name different rates"
 				var answer string
 				for step := range strings.FieldsSeq(c.steps) {
 					assert.Lacks(t, answer, warning)

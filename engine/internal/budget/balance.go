@@ -89,6 +89,16 @@ func (b *Balance) define(rules Rules) {
 	b.buckets = buckets
 }
 
+// Inherit replaces the buckets with copies of the given ones, by their new names. Call Ledger.Define next, which drops
+// those that its rules lack.
+func (b *Balance) Inherit(buckets map[string]Bucket) {
+	b.buckets = nil
+	for name, from := range buckets {
+		b.buckets = append(b.buckets, *from.bucket)
+		b.buckets[len(b.buckets)-1].Name = name
+	}
+}
+
 // applyRules redefines a balance of the ledger, unless it already has the budgets in rules.
 func (b *Balance) applyRules(rules Rules) {
 	differs := func(bkt bucket) bool { return bkt.rule.Budget != rules.Budgets[bkt.Name] }

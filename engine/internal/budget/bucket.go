@@ -36,6 +36,9 @@ func (b Bucket) Cost(cost map[string]int64) int64 {
 // Capacity returns the most tokens that the bucket holds without a top-up. No request may cost more.
 func (b Bucket) Capacity() int64 { return b.bucket.rule.Capacity() }
 
+// Per returns the period of a rate.
+func (b Bucket) Per() time.Duration { return b.bucket.rule.Per }
+
 // IsQuota reports whether the bucket is reset with each calendar window, instead of refilling steadily.
 func (b Bucket) IsQuota() bool { return b.bucket.rule.isQuota() }
 

@@ -204,13 +204,6 @@ var adviceCases = []adviceCase{
 		changes: "db balance, db budgets, template db",
 	},
 	{
-		name:    "two rates in one request",
-		provoke: "consume db --rate 5/300d;9/366d",
-		says:    "a name has one rate",
-		solved:  "consume db --cost requests=5",
-		changes: "template db",
-	},
-	{
 		name:    "removing the limit of a semaphore without a budget",
 		setup:   []string{createDB},
 		provoke: "resize db none",

@@ -41,11 +41,12 @@ type AcquireRequest struct {
 	// A head start in the queue. Each point is worth 10 s. Your token may limit it.
 	Priority int `json:"priority,omitempty" minimum:"-100" maximum:"100" default:"0"`
 	// The limit with which to create the semaphore if it does not exist. A different limit later fails with
-	// `limit_mismatch`. If an operator has defined the semaphore, it is ignored.
+	// `limit_mismatch`. If an operator has set a limit, it is ignored.
 	Limit int `json:"limit,omitempty" minimum:"1" maximum:"1000000"`
-	// The rate with which to create the semaphore, such as `5/m` or `10/h,burst=2`. A different rate from the same user
-	// replaces it and keeps the balance, and one from another user fails with `limit_mismatch`. If an operator has
-	// defined the semaphore, it is ignored. A request for several semaphores cannot have it.
+	// The rate with which to create the semaphore, such as `5/m` or `10/h,burst=2`, or a list of up to eight with
+	// different periods, such as `10/s;1000/day`. A different rate from the same user replaces it and keeps the balance,
+	// and one from another user fails with `limit_mismatch`. If an operator has set a rate, it is ignored. A request for
+	// several semaphores cannot have it.
 	Rate string `json:"rate,omitempty" example:"5/m"`
 	// The `place` of an earlier refusal or `waiting` message. Within ten minutes, it gives you your position in the
 	// queue back. It also replaces `key`, so drop it once you are granted.
@@ -139,7 +140,7 @@ func (q *AcquireRequest) BuildAcquire(
 	if a.TTL, err = TTLOf(q.TTL, who); err != nil {
 		return a, err
 	}
-	if a.Rate, err = ReadRate(q.Rate); err != nil {
+	if a.Rate, a.LongerRates, err = ReadRates(q.Rate); err != nil {
 		return a, err
 	}
 	return a, policies.CheckAttributes(q.Attributes)

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -60,15 +61,42 @@ func (r Rate) MarshalText() ([]byte, error) {
 	return []byte(parse.FormatRate(r.amount, r.per)), nil
 }
 
-// ReadRate reads the rate of a request, such as "10/h" or "10/h,burst=2". It returns nil for "". The engine checks the
-// ranges.
-func ReadRate(text string) (*semaphore.Budget, error) {
+// ReadRates reads the rates of a request, such as "10/h,burst=2" or "10/s;1000/day". It returns the one with the
+// shortest period, which is nil for "", and the others by period. The engine checks the ranges.
+func ReadRates(text string) (shortest *semaphore.Budget, longer []semaphore.Budget, err error) {
 	if text == "" {
-		return nil, nil
+		return nil, nil, nil
 	}
-	if flags := parse.SeveralRates(text); flags != "" {
-		return nil, BadRequest("rate", "a name has one rate, not %.64q; give each rate a name of its own, or leave rate "+
-			"out and declare them together, as in `permitd template put NAME %s`", text, flags)
+	if !strings.Contains(text, ";") {
+		shortest, err = readRate(text)
+		return shortest, nil, err
+	}
+	if strings.Count(text, ";") >= semaphore.BudgetsMax {
+		return nil, nil, BadRequest("rate", "rate must list at most %d rates", semaphore.BudgetsMax)
+	}
+	items := strings.Split(text, ";")
+	if slices.ContainsFunc(items, func(item string) bool { return strings.TrimSpace(item) == "" }) {
+		return nil, nil, BadRequest("rate", "rate has an empty item; write a list as in 10/s;1000/day; got %.64q", text)
+	}
+	var rates []semaphore.Budget
+	for _, item := range items {
+		item = strings.TrimSpace(item)
+		if strings.Count(text, "/") < 2 { // In "10/h;burst=2", the error for the whole text names the real mistake.
+			item = text
+		}
+		b, err := readRate(item)
+		if err != nil {
+			return nil, nil, err
+		}
+		rates = append(rates, *b)
+	}
+	slices.SortFunc(rates, func(a, b semaphore.Budget) int { return cmp.Compare(a.Per, b.Per) })
+	return &rates[0], rates[1:], nil
+}
+
+func readRate(text string) (*semaphore.Budget, error) {
+	if parse.SeveralRates(text) != "" {
+		return nil, BadRequest("rate", "separate several rates with semicolons, as in 10/s;1000/day; got %.64q", text)
 	}
 	rate, option, hasOption := parse.CutOption(text)
 	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")

@@ -14,6 +14,12 @@ type ConsumeRequest struct {
 	AcquireRequest
 	// How long to wait in the queue, up to `10m` over REST and `24h` on the lease channel.
 	Wait Duration `json:"wait,omitempty" swaggertype:"string" default:"0s" example:"5s"`
+	// Only returns the balances, even if they are 0. It charges nothing, creates no semaphore, replaces no rate and
+	// ignores `key`. It cannot be combined with `wait` or `cost`.
+	Peek bool `json:"peek,omitempty" default:"false"`
+	// Fills the buckets that `rate` names, and then answers like `peek`. It fails with `limit_mismatch` if the semaphore
+	// has another rate, or that of an operator or of another user.
+	Refill bool `json:"refill,omitempty" default:"false"`
 }
 
 // Consumed is the result of a consume.
@@ -49,7 +55,10 @@ func (q *ConsumeRequest) BuildAcquire(
 ) (engine.Acquire, error) {
 	q.AcquireRequest.Wait = &q.Wait // Decoding fills only the outer Wait, whose default is 0.
 	a, err := q.AcquireRequest.BuildAcquire(name, who, holder, maxWait)
-	a.Consume = true
+	a.Consume, a.Peek, a.Refill = true, q.Peek, q.Refill
+	if err == nil && (q.Peek || q.Refill) && len(q.Cost) > 0 { // The engine cannot check this, since a policy may add one.
+		err = BadRequest("cost", "peek and refill charge nothing; leave cost out")
+	}
 	return a, err
 }
 

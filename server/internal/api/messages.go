@@ -47,7 +47,7 @@ const (
 // nested_in, for example, only if that feature is listed.
 var Features = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
-	"rate",
+	"rate", "rate_list", "peek", "refill",
 }
 
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
@@ -134,7 +134,7 @@ type (
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
-		// `unfinished`, `stay` and `rate` the server supports.
+		// `unfinished`, `stay`, `rate`, `rate_list`, `peek` and `refill` the server supports.
 		Features []string `json:"features"`
 		// An id that differs for each start of a server.
 		Replica string `json:"replica,omitempty"`

@@ -174,6 +174,16 @@ type LimitsStatus struct {
 	// What a semaphore with `observe_only` has seen. Lists leave this out, and a template counts for all its
 	// semaphores.
 	Observed *Observation `json:"observed,omitempty"`
+	// The limit and the rate that requests have named, where an operator's definition sets none. They apply beside it.
+	Named *Named `json:"named,omitempty"`
+}
+
+// Named is what requests have added to an operator's definition.
+type Named struct {
+	// The limit for the requests that name one.
+	Limit int `json:"limit,omitempty"`
+	// The rates for the requests that name one, as the field `rate` of a request takes them.
+	Rate string `json:"rate,omitempty" example:"10/1s;1000/1d"`
 }
 
 // ShareStatus is a share that holds permits, waits, or has spent of its own budgets.
@@ -211,6 +221,9 @@ func LimitsStatusOf(s *engine.Semaphore) LimitsStatus {
 	out.Emptied = st.Emptied
 	out.DisabledTaken = st.DisabledTaken
 	out.Observed = ObservationOf(st.Observed)
+	if st.Named != nil {
+		out.Named = &Named{Limit: st.Named.Limit, Rate: lint.RatesText(st.Named.Rates)}
+	}
 	switch {
 	case st.Obstacle.Cause == "":
 	case st.Obstacle.Semaphore == s.Name:

@@ -102,7 +102,7 @@ func ObjectOf(r *http.Request, body []byte, into any) ([]byte, error) {
 	case countEscapes(body) > escapesMax:
 		return nil, badRequest("", "the body is not a JSON object, and too large for a form")
 	default:
-		form, err := url.ParseQuery(string(body))
+		form, err := url.ParseQuery(strings.ReplaceAll(string(body), ";", "%3B")) // A list of rates has semicolons.
 		if err != nil {
 			return nil, badRequest("", "the body is neither a JSON object nor a form")
 		}

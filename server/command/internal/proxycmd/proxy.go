@@ -229,7 +229,7 @@ func (o *proxyOptions) parse(cmd *cobra.Command, names []string) (err error) {
 	if r.Rate != "" && len(r.Also) > 0 {
 		return errors.New("--rate is for one semaphore; to use several together, declare their rates and leave it out")
 	}
-	if sample.Rate, err = api.ReadRate(r.Rate); err != nil {
+	if sample.Rate, sample.LongerRates, err = api.ReadRates(r.Rate); err != nil {
 		return err
 	}
 	r.Wait = cmp.Or(r.Wait, client.NoWait) // --wait 0 means not to wait, which the client calls NoWait.

@@ -1,0 +1,154 @@
+package semaphore
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// A request may name several rates, such as 10/s and 1000/day. Each becomes a budget that counts the cost "requests",
+// so a grant is charged to all of them or to none. A list of rates is always sorted by period, and has each period once.
+
+// rateBudget is the name of the budget that Acquire.Rate defines, and of the cost that all rates of requests count.
+const rateBudget = "requests"
+
+// validateRate is the part of Validate that concerns Rate and LongerRates.
+func (a *Acquire) validateRate() error {
+	switch {
+	case a.Rate == nil:
+		return nil
+	case len(a.Wants) > 1:
+		return invalid("rate", "is for one semaphore; to use several together, declare their rates and leave it out")
+	case len(a.LongerRates) >= BudgetsMax:
+		return invalid("rate", "must list at most %d rates", BudgetsMax)
+	}
+	var shorter time.Duration
+	for i := range a.rateCount() {
+		b := a.rateAt(i)
+		if !budget.IsPlainRate(*b) {
+			return invalid("rate", "must be an amount of 1 to 2^53 per 1ms to 366d, with a burst of at most 2^53")
+		}
+		if b.Per <= shorter {
+			return invalid("rate", "has two rates for the period %v; keep the lower one", b.Per)
+		}
+		shorter = b.Per
+	}
+	return nil
+}
+
+// rateCount returns how many rates a names. With rateAt, it spares the usual request the allocation of a list.
+func (a *Acquire) rateCount() int {
+	if a.Rate == nil {
+		return 0
+	}
+	return 1 + len(a.LongerRates)
+}
+
+func (a *Acquire) rateAt(i int) *Budget {
+	if i == 0 {
+		return a.Rate
+	}
+	return &a.LongerRates[i-1]
+}
+
+// rates returns a new list of the rates that a names, or nil.
+func (a *Acquire) rates() []Budget {
+	if a.Rate == nil {
+		return nil
+	}
+	return append([]Budget{*a.Rate}, a.LongerRates...)
+}
+
+func sameRate(a, b Budget) bool {
+	return a.Amount == b.Amount && a.Per == b.Per && a.Capacity() == b.Capacity()
+}
+
+func sameRates(a, b []Budget) bool { return slices.EqualFunc(a, b, sameRate) }
+
+// indexOfPeriod returns the index of the rate with the period per, or -1.
+func indexOfPeriod(rates []Budget, per time.Duration) int {
+	return slices.IndexFunc(rates, func(b Budget) bool { return b.Per == per })
+}
+
+// rateBudgetName returns the name of the budget for the rate with the index i: requests, requests2, and so on.
+func rateBudgetName(i int) string {
+	if common := [...]string{rateBudget, "requests2", "requests3"}; i < len(common) { // This saves an allocation.
+		return common[i]
+	}
+	return rateBudget + strconv.Itoa(i+1)
+}
+
+// budgetsOfRates returns a budget for each rate. It skips the names of the budgets of d.
+func budgetsOfRates(rates []Budget, d *Definition) map[string]Budget {
+	taken := map[string]bool{}
+	for name := range d.AllBudgets {
+		taken[name] = true
+	}
+	budgets := make(map[string]Budget, len(rates))
+	for i := 0; len(budgets) < len(rates); i++ {
+		b := rates[len(budgets)]
+		if i > 0 {
+			b.Counts = rateBudget
+		}
+		if name := rateBudgetName(i); !taken[name] {
+			budgets[name] = b
+		}
+	}
+	return budgets
+}
+
+// withRates returns d, which must have nothing that a request cannot name, with its defaults and with only these rates.
+func withRates(d Definition, rates []Budget) Definition {
+	d.Limits = nil
+	if len(rates) > 0 {
+		d.Limits = &Limits{Budgets: budgetsOfRates(rates, &d)}
+	}
+	return d.WithDefaults()
+}
+
+// RatesOf returns the rates of a definition for which CallersCanName holds, as a request would name them.
+func RatesOf(d *Definition) (rates []Budget) {
+	budgets := d.LimitsOrNone().Budgets
+	for i := range len(budgets) {
+		b := budgets[rateBudgetName(i)]
+		rates = append(rates, Budget{Amount: b.Amount, Per: b.Per, Burst: b.Burst})
+	}
+	return rates
+}
+
+// inheritedBuckets returns the bucket of old from which each of the budgets continues, by name. A period that stays
+// keeps its bucket. A new period takes over the bucket of one that goes, so changing a period hands out no tokens.
+func inheritedBuckets(old *budget.Balance, budgets map[string]Budget) map[string]budget.Bucket {
+	inherited := map[string]budget.Bucket{}
+	var newNames []string
+	for name := range budgets {
+		newNames = append(newNames, name)
+	}
+	slices.Sort(newNames)
+	var dropped []budget.Bucket
+	for b := range old.Buckets {
+		i := slices.IndexFunc(newNames, func(name string) bool { return budgets[name].Per == b.Per() })
+		if i < 0 {
+			dropped = append(dropped, b)
+			continue
+		}
+		inherited[newNames[i]] = b
+		newNames = slices.Delete(newNames, i, i+1)
+	}
+	for i := range min(len(dropped), len(newNames)) {
+		inherited[newNames[i]] = dropped[i]
+	}
+	return inherited
+}
+
+// ratesText writes rates as requests and flags take them.
+func ratesText(rates []Budget) string {
+	texts := make([]string, len(rates))
+	for i, b := range rates {
+		texts[i] = rateText(b)
+	}
+	return strings.Join(texts, ";")
+}
