@@ -513,7 +513,7 @@ func (g *generator) checkNobodyStarves() {
 	for range 3 {
 		g.sendAcquire(g.drawRequest())
 	}
-	began, progressAt := g.now, g.now
+	began, progressAt, debtsPaidAt := g.now, g.now, g.debtsPaidAt()
 	old := func() []*modelRequest {
 		return slices.DeleteFunc(slices.Clone(g.waiting), func(r *modelRequest) bool { return r.Arrival > began })
 	}
@@ -524,10 +524,24 @@ func (g *generator) checkNobodyStarves() {
 		g.passTime(time.Second)
 		if len(old()) < left {
 			left, progressAt = len(old()), g.now
-		} else if g.now > progressAt+progressTimeout {
+		} else if g.now > max(progressAt, debtsPaidAt)+progressTimeout {
 			g.Fatalf("these starve: %v", old())
 		}
 	}
+}
+
+// debtsPaidAt returns when refills will have paid off all present debts. A waiter does not starve by waiting for that.
+func (g *generator) debtsPaidAt() (at time.Duration) {
+	balances := slices.Collect(g.state.ownBalances)
+	for _, balance := range g.state.ledger.Range("", "") {
+		balances = append(balances, balance)
+	}
+	for _, balance := range balances {
+		for b := range balance.Buckets {
+			at = max(at, b.ReadyAt(0))
+		}
+	}
+	return at
 }
 
 // releaseOldest releases leases, oldest first, until it has released one of a semaphore that enforces its limit. An
