@@ -233,7 +233,7 @@ func TestNoRouteOrTopicShowsWhatIsHiddenFromAToken(t *testing.T) {
 
 	for rights, visible := range map[string]string{
 		`{"scopes":["read","operate"]}`:                         foreign + " foreign-note " + private,
-		`{"scopes":["read"]}`:                                   foreign,
+		`{"scopes":["read"]}`:                                   strings.Replace(foreign, "foreign-config ", "", 1), // This is a guest.
 		`{"scopes":["read","operate"],"semaphores":["team/*"]}`: private,
 		`{"scopes":["read"],"semaphores":["team/*"]}`:           "",
 	} {

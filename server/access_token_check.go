@@ -61,6 +61,17 @@ func (s *Server) authenticate(r *http.Request, scope string) (*auth.Principal, e
 	return nil, err
 }
 
+// senderOf returns whose token a request has, even if its route needs none. Without a valid token, it is auth.Nobody.
+func (s *Server) senderOf(w *httpio.ResponseWriter, r *http.Request) *auth.Principal {
+	if w.Who() != auth.Nobody {
+		return w.Who()
+	}
+	if who, err := s.auth.PrincipalOf(httpio.TokenOf(r)); err == nil {
+		return who
+	}
+	return auth.Nobody
+}
+
 // whileReadable cancels an event stream when its token ends or is narrowed. It runs on the client's own server, which
 // has checked the token, even if the leader produces the stream.
 func (s *Server) whileReadable(h httpio.Handler) httpio.Handler {

@@ -47,7 +47,7 @@ func newVirtualPair(t *testing.T) *virtualPair {
 	for _, address := range addresses {
 		p.listeners[address] = testio.NewPipeListener(address)
 	}
-	stores := []engine.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")}
+	stores := []engine.Node{quorum.NewMemory("redis-a"), quorum.NewMemory("redis-b"), quorum.NewMemory("redis-c")}
 	began := time.Now()
 	start := func(l *testio.PipeListener) *servertest.Instance {
 		var wires []*quorumtest.Wire

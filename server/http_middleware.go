@@ -198,7 +198,7 @@ func (s *Server) fail(w *httpio.ResponseWriter, r *http.Request, err error) {
 		w.NoteClientLeft()
 		return
 	}
-	p := s.presenter.ProblemOf(err)
+	p := api.VisibleProblem(s.presenter.ProblemOf(err), s.senderOf(w, r))
 	if p.Kind == api.KindInternal {
 		p.RequestID = w.Header().Get("X-Request-Id")
 		s.log.Error("request failed",

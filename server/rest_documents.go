@@ -51,7 +51,8 @@ func showImportSchema(w http.ResponseWriter, _ *http.Request, _ *auth.Principal)
 // showMetrics answers a scrape.
 //
 //	@Summary		Get the metrics
-//	@Description	Returns this server's metrics in the text format of Prometheus.
+//	@Description	Returns this server's metrics in the text format of Prometheus. A signed token needs the scope \
+//	@Description	`operate` too.
 //	@ID				metrics
 //	@Tags			health
 //	@Produce		plain

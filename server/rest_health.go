@@ -33,7 +33,7 @@ type health struct {
 //	@Router			/healthz [get]
 func (s *Server) healthz(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if s.Hung() {
-		p := api.NewProblem(api.KindNoLeader, "")
+		p := api.NewProblem(api.KindNoLeader, "").Public()
 		p.Detail = "this server hangs, and has decided nothing for 30 seconds; see /docs/operating#health-checks"
 		return p
 	}
@@ -56,7 +56,8 @@ func (s *Server) sendHealth(w http.ResponseWriter, r *http.Request, status strin
 //
 //	@Summary		Check that the server can take requests
 //	@Description	Use it in a load balancer. It answers 503 with the reason while the server shuts down, has no \
-//	@Description	leader or reaches too few nodes.
+//	@Description	leader or reaches too few nodes. If the server has tokens, a reason that may name a server or a \
+//	@Description	node is shown only to a token of the tokens file.
 //	@ID				readyz
 //	@Tags			health
 //	@Produce		json,plain
@@ -71,7 +72,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principa
 		return s.presenter.NoLeader()
 	}
 	if delay := s.cfg.Engine.DelayAcquires; delay != nil && delay() != nil {
-		p := api.NewProblem(api.KindNoLeader, "")
+		p := api.NewProblem(api.KindNoLeader, "").Public()
 		p.Detail = "the first definitions are being imported; retry" // The usual advice is about a missing leader.
 		return p
 	}
@@ -91,7 +92,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request, _ *auth.Principa
 //	@Router			/leader [get]
 func (s *Server) isLeader(w http.ResponseWriter, r *http.Request, _ *auth.Principal) error {
 	if leader, _ := s.engine.Leader(); !leader.Self || s.isDraining() {
-		return api.NewProblem(api.KindNoLeader, "this replica is not the leader")
+		return api.NewProblem(api.KindNoLeader, "this replica is not the leader").Public()
 	}
 	return s.sendHealth(w, r, "leader")
 }

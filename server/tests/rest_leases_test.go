@@ -24,6 +24,10 @@ func TestAListOfLeasesRefusesAnUnknownFilter(t *testing.T) {
 	for _, path := range []string{"/v1/leases?", db + "/leases?", "/v1/semaphores/-/leases?name=db&"} {
 		assert.Contains(t, s.ExpectStatus(400, "GET", path+"principal=bob", ""), `"field":"principal"`, "older_than")
 		assert.Contains(t, s.ExpectStatus(200, "GET", path+"holder=anna&count=5", ""), `"holder":"anna"`)
+
+		// A browser's library defeats caches with such parameters. They must not hide a misspelt filter.
+		assert.Contains(t, s.ExpectStatus(200, "GET", path+"_=1736071039&_ts=1", ""), `"holder":"anna"`)
+		assert.Contains(t, s.ExpectStatus(400, "GET", path+"_=1&user_=bob", ""), `"field":"user_"`)
 	}
 }
 

@@ -49,7 +49,7 @@ const columns = [
   {title: "Time", class: "at-2", width: 160, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
     title: "Who", class: "from at-4", width: 150,
-    cell: e => e.by ? html`<span title=${e.issuer ? `${e.address}, token by ${e.issuer}` : e.address}><${Name} of=${e.by} /></span>` : faint("–"),
+    cell: e => e.by ? html`<span title=${[e.address, e.issuer && `token by ${e.issuer}`].filter(Boolean).join(", ")}><${Name} of=${e.by} /></span>` : faint("–"),
   },
   {title: "What", class: "name at-1", width: 270, cell: e => said[e.type]?.(e) ?? e.type},
   {

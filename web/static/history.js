@@ -30,7 +30,7 @@ const inputTime = time => new Date(time - (utc.value ? 0 : new Date(time).getTim
 const columns = [
   {
     title: "Holder", class: "name at-1",
-    cell: l => html`<span title="${l.principal} from ${l.address}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
+    cell: l => html`<span title="${l.principal}${l.address && ` from ${l.address}`}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
       ${l.share && html` <span class="shadow" title="Its tenant"><${Name} of=${l.share} /></span>`}`,
   },
   {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} />`},

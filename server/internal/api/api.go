@@ -15,6 +15,7 @@
 //	problems.go             errors and their kinds
 //	refusals.go, guide.go   why a request got no permit, and which call a wrong guess may have meant
 //	redact.go               what a token may not see
+//	redact_guest.go         what a guest, such as a web page, may not see
 //	presenter.go            the answers that depend on the server's state
 package api
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -60,7 +61,8 @@ type Binding struct {
 	Name string `json:"name" validate:"required"`
 	// Pins the binding to a version: the SHA-256 of its module, or the first 8 digits. Default: the active version.
 	Version string `json:"version,omitempty"`
-	// A text that the policy reads.
+	// A text that the policy reads. A guest, which is a signed token without `operate`, gets `(hidden)`. That text is
+	// refused as a configuration.
 	Config string `json:"config,omitempty" maxLength:"16384"`
 	// When the policy fails, the request gets 500 (`deny`), goes on without the policy (`allow_requested`), or gets 503
 	// (`unavailable`). Default: `deny`.
@@ -242,6 +244,9 @@ func (d *Definition) Convert() (engine.Definition, error) {
 		return engine.Definition{}, err
 	}
 	want := d.toEngine()
+	if err := cmp.Or(refuseHiddenConfig("policy", want.Policy), refuseHiddenConfig("shadow", want.Shadow)); err != nil {
+		return engine.Definition{}, err
+	}
 	if isEnforced(want.Shadow, want.Policy) {
 		want.Shadow = engine.Binding{}
 	}

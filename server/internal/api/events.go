@@ -14,7 +14,7 @@ type Event struct {
 	By string `json:"by,omitempty"`
 	// Who made that user's signed token.
 	Issuer string `json:"issuer,omitempty"`
-	// The address from which that user's request came.
+	// The address from which that user's request came. It is empty for a guest.
 	Address string `json:"address,omitempty"`
 	// The semaphore that the event is about.
 	Semaphore string `json:"semaphore,omitempty"`

@@ -201,7 +201,8 @@ type LeaseInfo struct {
 	Holder string `json:"holder"`
 	// The user who asked, which is the name of the request's token.
 	Principal string `json:"principal"`
-	// The network address from which the request came.
+	// The network address from which the request came. It is empty for a guest, which is a signed token without
+	// `operate`.
 	Address string `json:"address"`
 	// Whether the request came over plain REST (`http`), a hold stream or the lease channel. The lease of a machine that
 	// reboots has `fleetlock`.
@@ -271,7 +272,8 @@ type WaiterInfo struct {
 	Holder string `json:"holder"`
 	// The user who asked, which is the name of the request's token.
 	Principal string `json:"principal"`
-	// The network address from which the request came.
+	// The network address from which the request came. It is empty for a guest, which is a signed token without
+	// `operate`.
 	Address string `json:"address"`
 	// Whether the request came over plain REST (`http`), a hold stream or the lease channel.
 	Via string `json:"via" enums:"http,hold,channel"`

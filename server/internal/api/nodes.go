@@ -6,9 +6,13 @@ import (
 	"github.com/permitd/permitd/engine"
 )
 
+// LeaderWithoutAddress is Nodes.Leader if this server leads and advertises no address, as with the embedded store.
+const LeaderWithoutAddress = "this server"
+
 // Nodes describes the leader and the state of each node.
 type Nodes struct {
-	// The address at which other servers reach the leader. It is left out while there is no leader.
+	// The address at which other servers reach the leader. It is left out while there is no leader. A guest
+	// gets `(hidden)`.
 	Leader string `json:"leader,omitempty"`
 	// The number of the leader's term, which grows with each election.
 	Term int64 `json:"term"`
@@ -44,7 +48,7 @@ func RecoveryOf(r engine.Recovery) Recovery {
 
 // Node is a Redis server, or the local file.
 type Node struct {
-	// The node's name.
+	// The node's name. A guest gets `node 1`, `node 2` and so on, and `(hidden)` for the texts about the node.
 	Name string `json:"name"`
 	// A node that is `loading` is being brought up to date. One that is `out` has lost its data or cannot be used, and
 	// one that is `down` does not answer.

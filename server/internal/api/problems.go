@@ -67,6 +67,14 @@ type Problem struct {
 	Type string `json:"type,omitempty" swaggerignore:"true"`
 
 	cause error
+	// public is set by Public.
+	public bool
+}
+
+// Public marks p as a problem whose detail names no server and no node, so that VisibleProblem keeps it. It returns p.
+func (p *Problem) Public() *Problem {
+	p.public = true
+	return p
 }
 
 func (p *Problem) Error() string {

@@ -27,13 +27,21 @@ func (v *Event) VisibleTo(who *auth.Principal) bool {
 }
 
 // VisibleRefusal hides who holds the permits, unless the token may list leases now. The token may have lost that right
-// while the request waited.
+// while the request waited. A guest gets the holder's name without its address.
 func (pr *Presenter) VisibleRefusal(r *engine.Refusal, who *auth.Principal) *engine.Refusal {
-	if r == nil || r.HeldBy == nil || pr.auth.StillReads(who, []string{r.Semaphore}) == nil {
+	if r == nil || r.HeldBy == nil {
+		return r
+	}
+	mayList := pr.auth.StillReads(who, []string{r.Semaphore}) == nil
+	if mayList && !who.IsGuest() {
 		return r
 	}
 	visible := *r
 	visible.HeldBy = nil
+	if mayList {
+		visible.HeldBy = new(*r.HeldBy)
+		visible.HeldBy.Holder = who.VisibleHolder(r.HeldBy.Holder)
+	}
 	return &visible
 }
 

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -75,6 +77,35 @@ var (
 // IsGuest reports whether the principal has a signed token without the scope operate, as a web page gets. Every signed
 // token has Expires, and no entry of the tokens file has.
 func (p *Principal) IsGuest() bool { return p.Expires != 0 && !slices.Contains(p.Scopes, ScopeOperate) }
+
+// VisibleHolder returns a holder's name as the principal may see it. A search must compare with that name, or a match
+// would give away an address.
+func (p *Principal) VisibleHolder(name string) string {
+	if p.IsGuest() {
+		return WithoutAddresses(name)
+	}
+	return name
+}
+
+// addressOfHolder matches what may be the end of a default holder name, such as anna@203.0.113.7 or ben@fe80::1%eth0.
+var addressOfHolder = regexp.MustCompile(`@[\w:.]+(%[\w.-]+)?`)
+
+// WithoutAddresses cuts the IP addresses off the default holder names in a text.
+func WithoutAddresses(text string) string {
+	if !strings.Contains(text, "@") {
+		return text
+	}
+	return addressOfHolder.ReplaceAllStringFunc(text, func(match string) string {
+		// A full stop or a colon of the sentence may follow, but an address can end with colons too.
+		for _, punctuation := range []string{".", "", ":"} {
+			address, found := strings.CutSuffix(match[1:], punctuation)
+			if _, err := netip.ParseAddr(address); found && err == nil {
+				return punctuation
+			}
+		}
+		return match
+	})
+}
 
 // May refuses a request for which the principal does not have the scope.
 func (p *Principal) May(scope string) error {

@@ -308,6 +308,10 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 			e.Refused = c.hub.presenter.VisibleRefusal(e.Refused, c.who.Load())
 			m = c.hub.presenter.MessageOf(&e.Event, e.ref, e.leaseID)
 		}
+		if refused, ok := m.(api.RefusedMessage); ok {
+			refused.Problem = api.VisibleProblem(refused.Problem, c.who.Load())
+			m = refused
+		}
 		if err := json.NewEncoder(buf).Encode(m); err != nil { // Encode adds the newline.
 			return err
 		}

@@ -6,6 +6,7 @@
 //	caller.go     the token and the address of a request
 //	accept.go     the format that a client prefers
 //	response.go   answers and problems
+//	guest.go      the redaction of what a guest reads
 //	pages.go      lists that come in pages
 //	writer.go     the http.ResponseWriter that the middleware passes to a handler
 //	websocket.go  the upgrade to a WebSocket, for clients and other servers

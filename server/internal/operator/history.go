@@ -53,7 +53,8 @@ type HistoryEntry struct {
 	Holder string `json:"holder"`
 	// The user who asked, which is the name of the request's token.
 	Principal string `json:"principal"`
-	// The network address from which the request came.
+	// The network address from which the request came. It is empty for a guest, which is a signed token without
+	// `operate`.
 	Address string `json:"address"`
 	// The tenant, if the semaphore has `share_by`.
 	Share string `json:"share,omitempty"`

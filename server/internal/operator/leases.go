@@ -20,7 +20,7 @@ import (
 //
 //	@Summary		List leases
 //	@Description	Lists who holds what, since when and from which address. The oldest lease comes first. \
-//	@Description	An unknown parameter is refused.
+//	@Description	An unknown parameter is refused, unless its name begins with `_`.
 //	@Tags			leases
 //	@Param			name		path	string	true	"The semaphore's name."
 //	@Param			semaphore	query	string	false	"Lists only the leases of this semaphore, if the path names none."
@@ -64,6 +64,11 @@ func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth
 		After:     after,
 		Count:     count + 1, // One extra lease shows whether there is a next page.
 	}
+	if who.IsGuest() && q.Holder != "" {
+		if filter.Holder, err = op.guestsHolderFilter(r, who, q.Holder); err != nil {
+			return err
+		}
+	}
 	p := httpio.NewPager(count)
 	for {
 		found, more, err := op.engine.Leases(op.ctx, filter)
@@ -76,6 +81,9 @@ func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth
 			if len(l.Permits) == 0 { // api.LeaseInfoOf drops the permits that the user may not see.
 				continue
 			}
+			if q.Holder != filter.Holder && q.Holder != who.VisibleHolder(l.Holder) {
+				continue
+			}
 			if !p.Add(strconv.FormatInt(l.Fence, 10), l) {
 				return p.Send(w)
 			}
@@ -85,6 +93,21 @@ func (op *Handlers) ListLeases(w http.ResponseWriter, r *http.Request, who *auth
 		}
 		filter.Count = httpio.PageMax // Some leases were skipped, so read on in larger batches.
 	}
+}
+
+// guestsHolderFilter returns the name by which the engine filters when a guest asks for a holder. It is usually empty,
+// because the guest knows anna@203.0.113.7 as anna, so the caller must compare the names itself. A guest may name only
+// its own address, which its grants show. A match of any other would give that address away.
+func (op *Handlers) guestsHolderFilter(r *http.Request, who *auth.Principal, holder string) (string, error) {
+	self := op.trustedProxies.HolderOf(r, who, "")
+	switch holder {
+	case who.VisibleHolder(holder):
+		return "", nil
+	case self.DefaultName():
+		return holder, nil
+	}
+	return "", api.NewProblem(api.KindForbidden,
+		"a signed token needs the scope operate to search by an address; leave the address out of holder")
 }
 
 // BreakLease ends a lease, and tells its holder why.

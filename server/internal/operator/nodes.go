@@ -26,7 +26,7 @@ func (op *Handlers) nodes() api.Nodes {
 		Items:    make([]api.Node, len(found)),
 	}
 	if leader.Self && result.Leader == "" {
-		result.Leader = "this server"
+		result.Leader = api.LeaderWithoutAddress
 	}
 	for i, n := range found {
 		result.Items[i] = api.Node{

@@ -67,7 +67,8 @@ func (op *Handlers) ListPolicies(w http.ResponseWriter, r *http.Request, who *au
 //
 //	@Summary		Read a policy
 //	@Description	Returns the policy's versions, the semaphores that use it, and counts of its decisions. With \
-//	@Description	`Accept: application/wasm`, it returns the module itself.
+//	@Description	`Accept: application/wasm`, it returns the module itself, for which a signed token needs the \
+//	@Description	scope `operate` too.
 //	@Description	Reasons, log lines and the texts of faults may quote attributes, so only a token with the scope \
 //	@Description	`operate` sees them.
 //	@ID				get-policy

@@ -136,10 +136,12 @@ func Ignored(r *http.Request, into any) (warnings []string) {
 }
 
 // RefuseIgnored returns an error if ObjectOf drops a parameter from the query. It is for a GET whose whole list would do
-// harm in place of a filtered one.
+// harm in place of a filtered one. A name that begins with _ passes, since libraries add one to defeat caches.
 func RefuseIgnored(r *http.Request, into any) error {
-	if unknown := unknownInQuery(r, into); len(unknown) > 0 {
-		return unknownField(unknown[0], reflect.TypeOf(into).Elem(), nil)
+	for _, name := range unknownInQuery(r, into) {
+		if !strings.HasPrefix(name, "_") {
+			return unknownField(name, reflect.TypeOf(into).Elem(), nil)
+		}
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -33,6 +34,28 @@ type topicItem struct {
 	stable any
 	// ends is when the lease ends. For a semaphore, it is the earliest end of a lease. It is zero if there is no end.
 	ends time.Time
+	// forGuests is nil until valueFor has redacted value. Only the topic's poller uses it.
+	forGuests any
+}
+
+// valueFor returns the item's value, which for a guest is redacted. A thousand pages may watch one semaphore, so all
+// guests share that result.
+func (i *topicItem) valueFor(who *auth.Principal) (any, error) {
+	if !who.IsGuest() {
+		return i.value, nil
+	}
+	if i.forGuests == nil {
+		text, err := api.ForGuest(api.Encode(i.value))
+		redacted := reflect.New(reflect.TypeOf(i.value))
+		if err := cmp.Or(err, json.Unmarshal(text, redacted.Interface())); err != nil {
+			return nil, err
+		}
+		if w, isWaiter := redacted.Interface().(*queuedWaiter); isWaiter {
+			w.limits = i.value.(queuedWaiter).limits // They are no part of the JSON.
+		}
+		i.forGuests = redacted.Elem().Interface()
+	}
+	return i.forGuests, nil
 }
 
 func (i *topicItem) differs(other *topicItem) bool {

@@ -112,7 +112,12 @@ func (w *Watch) sendChanges(items []*topicItem, digest uint64) {
 	changed := m.Full
 	for _, i := range items {
 		if i.differs(w.sent[i.key]) {
-			visible := addItem(&m, i.value, who)
+			value, err := i.valueFor(who)
+			if err != nil {
+				w.conn.Refuse(w, err)
+				return
+			}
+			visible := addItem(&m, value, who)
 			if !visible {
 				continue
 			}

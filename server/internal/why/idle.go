@@ -83,7 +83,8 @@ func (r *reader) noMatch(text string) string {
 func (r *reader) describeHeld(text string) string {
 	for l := range r.leases("") {
 		hasID := l.ID == text || l.FirstID == text
-		if !hasID && !strings.Contains(strings.ToLower(l.Holder.Name), strings.ToLower(text)) {
+		holder := r.asker.VisibleHolder(l.Holder.Name)
+		if !hasID && !strings.Contains(strings.ToLower(holder), strings.ToLower(text)) {
 			continue
 		}
 		var held []engine.Want

@@ -203,10 +203,11 @@ func (r *reader) find(text string) (ids []string, matches int) {
 		if !r.asker.Sees(at) {
 			at = ""
 		}
+		holder := r.asker.VisibleHolder(w.Holder.Name)
 		switch {
-		case text == "", w.Holder.Name == text, slices.ContainsFunc(w.Wants, named):
+		case text == "", holder == text, slices.ContainsFunc(w.Wants, named):
 			exact.add(at, w)
-		case strings.Contains(strings.ToLower(w.Holder.Name), part):
+		case strings.Contains(strings.ToLower(holder), part):
 			partial.add(at, w)
 		}
 	})

@@ -1,0 +1,123 @@
+package httpio
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"mime"
+	"net/http"
+	"strings"
+
+	"github.com/permitd/permitd/server/internal/api"
+	"github.com/permitd/permitd/server/internal/auth"
+)
+
+// RedactForGuests wraps a handler that reads, so that a guest gets only what api.ForGuest leaves of the answer. A guest
+// is refused an answer that cannot be redacted, such as the metrics or a policy's module. Other users pass directly.
+func RedactForGuests(h Handler) Handler {
+	return func(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
+		if !who.IsGuest() {
+			return h(w, r, who)
+		}
+		rw := w.(*ResponseWriter)
+		held, err := holdAnswer(rw, func() error { return h(rw, r, who) })
+		if err != nil || held.streaming {
+			return err
+		}
+		return held.sendRedacted(rw)
+	}
+}
+
+// holdAnswer runs serve, and returns what it writes to rw instead of sending it.
+func holdAnswer(rw *ResponseWriter, serve func() error) (*heldAnswer, error) {
+	held := &heldAnswer{ResponseWriter: rw.ResponseWriter}
+	rw.ResponseWriter = held
+	defer func() { // This also runs after a panic, which must be answered.
+		rw.ResponseWriter = held.ResponseWriter
+		rw.headerSent = held.streaming
+	}()
+	return held, serve()
+}
+
+// heldAnswer keeps an answer back until it is complete. It passes an event stream on, line by line.
+type heldAnswer struct {
+	http.ResponseWriter
+	// status is 0 until the handler begins its answer.
+	status int
+	// streaming is true once the header has been passed on.
+	streaming bool
+	// body is what has not been passed on yet.
+	body bytes.Buffer
+}
+
+func (a *heldAnswer) mediaType() string {
+	mediaType, _, _ := mime.ParseMediaType(a.Header().Get("Content-Type")) // An invalid type is refused like any other.
+	return mediaType
+}
+
+func (a *heldAnswer) WriteHeader(status int) {
+	if status >= http.StatusOK {
+		a.status = status
+		a.streaming = a.mediaType() == "text/event-stream"
+	}
+	if status < http.StatusOK || a.streaming {
+		a.ResponseWriter.WriteHeader(status)
+	}
+}
+
+func (a *heldAnswer) Write(p []byte) (int, error) {
+	if a.status == 0 {
+		a.WriteHeader(http.StatusOK)
+	}
+	a.body.Write(p)
+	for a.streaming && bytes.IndexByte(a.body.Bytes(), '\n') >= 0 {
+		line, _ := a.body.ReadBytes('\n')
+		if event, isData := bytes.CutPrefix(line, []byte("data: ")); isData {
+			visible, err := api.ForGuest(event)
+			if err != nil {
+				return 0, err
+			}
+			line = append([]byte("data: "), visible...)
+		}
+		if _, err := a.ResponseWriter.Write(line); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
+}
+
+// FlushError is for http.ResponseController.
+func (a *heldAnswer) FlushError() error {
+	if !a.streaming {
+		return nil
+	}
+	return http.NewResponseController(a.ResponseWriter).Flush()
+}
+
+// Unwrap is for http.ResponseController.
+func (a *heldAnswer) Unwrap() http.ResponseWriter { return a.ResponseWriter }
+
+// sendRedacted sends the complete answer to rw.
+func (a *heldAnswer) sendRedacted(rw *ResponseWriter) (err error) {
+	h := a.Header()
+	h.Del("Content-Length") // It would give away the length of what is hidden.
+	status, body := cmp.Or(a.status, http.StatusOK), a.body.Bytes()
+	isJSON := strings.HasSuffix(a.mediaType(), "json")
+	switch {
+	case !isJSON && status < http.StatusBadRequest && a.mediaType() != "text/event-stream":
+		h.Del("Content-Encoding")
+		return api.NewProblem(api.KindForbidden,
+			"a signed token needs the scope operate for this; use a token of the tokens file")
+	case len(body) == 0: // The request is a HEAD.
+		rw.WriteHeader(status)
+		return nil
+	case isJSON:
+		if body, err = api.ForGuest(body); err != nil {
+			return err
+		}
+	default: // The leader has sent a problem as a line of text.
+		kind, detail, _ := strings.Cut(strings.TrimSpace(string(body)), ": ")
+		body = fmt.Appendf(nil, "%s: %s\n", kind, api.GuestDetail(kind, detail))
+	}
+	return Send(rw, status, h["Content-Type"], body)
+}
