@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -143,4 +144,32 @@ func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) 
 			request.awaitGrant(t)
 		})
 	}
+}
+
+// The policy replaces the cost, the TTL and the priority. A retry is compared with what the first call has sent.
+func TestAKeyThatReturnsWithOtherParametersIsRefusedUnderAPolicy(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
+			a.Cost, a.TTL, a.Priority = map[string]int64{"tokens": 7}, time.Minute, 3
+			return a, nil
+		})
+		for key, consume := range map[string]bool{"lease": false, "consume": true} {
+			first := onePermit("db", 0)
+			first.Key, first.Consume, first.Cost = key, consume, map[string]int64{"tokens": 1}
+			otherCost, otherTTL, otherPriority := first, first, first
+			otherCost.Cost = map[string]int64{"tokens": 6801}
+			otherTTL.TTL = time.Minute
+			otherPriority.Priority = 3
+
+			for _, wantReplayed := range []bool{false, true} {
+				event, _ := requestLease(e, first, false).awaitOutcome()
+				if event.Granted == nil || event.Granted.Replayed != wantReplayed {
+					t.Fatalf("%s: got %+v, want a grant with Replayed %t", key, event, wantReplayed)
+				}
+			}
+			for _, other := range []Acquire{otherCost, otherTTL, otherPriority} {
+				requestLease(e, other, false).expectFailure(t, semaphore.ErrKeyReused)
+			}
+		}
+	})
 }

@@ -13,6 +13,7 @@ import (
 //  1. No displaced caller ends or retakes a lease. The model checks that after each command.
 //  2. At most one caller believes that it holds a lease, once no message is on its way.
 //  3. No lease stays without an owner, once no message is on its way.
+//  4. Under a quota, no run gets the lease of another run, and no retry replaces its own lease. So each run pays once.
 //
 // Refusing everybody would satisfy them, so two more checks look for victims of the rule: a caller that has its key to
 // itself never fails, and no caller waits for an answer that will not come.
@@ -57,7 +58,13 @@ func (m *model) observe(cause commandLabel) {
 	l := m.heldLease()
 	if m.leaseID != "" && (l == nil || l.ID != m.leaseID) {
 		m.checkEnd(cause)
-		m.observer = observer{sawSilence: m.sawSilence, violation: m.violation}
+		next := observer{sawSilence: m.sawSilence, violation: m.violation}
+		if l != nil && m.replacesRun(cause) {
+			if owner, _ := m.attemptOf(l.ID); owner == cause.caller {
+				next.displaced = append(m.displaced, m.owner)
+			}
+		}
+		m.observer = next
 	}
 	if l == nil {
 		return
@@ -96,10 +103,21 @@ func (l commandLabel) isAnonymous() bool {
 	return false
 }
 
-// checkEnd checks invariant 1 for a command that has ended the lease.
+// replacesRun reports whether a command may end the lease, in order to give another run a lease that it pays for.
+func (m *model) replacesRun(cause commandLabel) bool {
+	return m.metered && m.disconnected && cause.verb == "acquire" && cause.caller.exclusive && cause.caller != m.owner
+}
+
+// checkEnd checks invariants 1 and 4 for a command that has ended the lease.
 func (m *model) checkEnd(cause commandLabel) {
 	if slices.Contains(m.displaced, cause.caller) && !cause.isAnonymous() {
 		m.violate("%s is displaced, but its %s ends the lease", cause.caller.id, cause.verb)
+	}
+	if m.replacesRun(cause) {
+		return
+	}
+	if cause.verb == "acquire" && cause.caller == m.owner {
+		m.violate("%s replaces its own lease, and pays again", cause.text)
 	}
 	for _, c := range m.callers {
 		holds := c.state == callerHolding && c.lease.ID == m.leaseID
@@ -110,7 +128,7 @@ func (m *model) checkEnd(cause commandLabel) {
 	}
 }
 
-// checkTakeover checks invariant 1 for a command that has moved the lease to another caller.
+// checkTakeover checks invariants 1 and 4 for a command that has moved the lease to another caller.
 func (m *model) checkTakeover(cause commandLabel) {
 	c := cause.caller
 	if slices.Contains(m.displaced, c) && !cause.isAnonymous() {
@@ -118,6 +136,9 @@ func (m *model) checkTakeover(cause commandLabel) {
 	}
 	if c.exclusive && m.owner.exclusive && !m.disconnected {
 		m.violate("%s takes the exclusive key of %s, which is connected", c.id, m.owner.id)
+	}
+	if c.exclusive && m.owner.exclusive && m.metered {
+		m.violate("%s takes the lease of %s, and pays nothing", c.id, m.owner.id)
 	}
 }
 

@@ -76,6 +76,18 @@ var ownershipMutants = []struct {
 		searchCase: "run", violation: "no other run can take its key over",
 	},
 	{
+		name: "a run takes over a lease that another has paid for", file: "semaphore/retry_answers.go",
+		old:        "case s.mustStartAnew(r, a):",
+		new:        "case !MUTANT && s.mustStartAnew(r, a):",
+		searchCase: "run+run+cut_off+metered", violation: "and pays nothing",
+	},
+	{
+		name: "a run's retry counts as another job", file: "semaphore/retry_exclusive_key.go",
+		old:        "a.Call.ID != r.call.ID\n\tif !isOtherJob",
+		new:        "(MUTANT || a.Call.ID != r.call.ID)\n\tif !isOtherJob",
+		searchCase: "run+run+metered", violation: "pays again",
+	},
+	{
 		name: "an attach is answered before the takeovers of its round", file: "leader.go",
 		old:        "l.answerEvents(now, l.state.TakeEvents())",
 		new:        "if !MUTANT { l.answerEvents(now, l.state.TakeEvents()) }",

@@ -38,6 +38,8 @@ type modelCase struct {
 	busy bool
 	// cutOff begins when A holds the lock and has lost its connection, which counts as no fault. It excludes busy.
 	cutOff bool
+	// metered gives the lock a quota, so that a run which takes over the key of another must get a lease of its own.
+	metered bool
 	// faults limits the lost connections, the lost links, the failovers, and the callers that give up.
 	faults int
 	// delaysAll makes each message a step of its own. Otherwise only the servers' commands and the end of a connection
@@ -62,6 +64,9 @@ var searchCases = []modelCase{
 	{faults: 1, callers: []callerKind{libraryNoGrace, libraryAtPlace}},
 	{faults: 1, callers: []callerKind{runWithKey, runWithKey}},
 	{faults: 0, callers: []callerKind{runWithKey, runWithKey}, cutOff: true}, // A further fault takes 800,000 states.
+	{faults: 1, callers: []callerKind{runWithKey}, cutOff: true, metered: true},
+	{faults: 1, callers: []callerKind{runWithKey, runWithKey}, metered: true},
+	{faults: 0, callers: []callerKind{runWithKey, runWithKey}, cutOff: true, metered: true},
 	{faults: 1, callers: []callerKind{restPoller, library}},
 }
 
@@ -75,6 +80,9 @@ func (c modelCase) String() string {
 	}
 	if c.cutOff {
 		names = append(names, "cut_off")
+	}
+	if c.metered {
+		names = append(names, "metered")
 	}
 	return strings.Join(names, "+")
 }
@@ -125,7 +133,7 @@ func drawCase(random *rand.Rand) modelCase {
 	c := searchCases[random.IntN(len(searchCases))]
 	if random.IntN(2) == 0 {
 		start := random.IntN(3)
-		c = modelCase{busy: start == 1, cutOff: start == 2}
+		c = modelCase{busy: start == 1, cutOff: start == 2, metered: random.IntN(2) == 0}
 		for range 2 + random.IntN(2) {
 			c.callers = append(c.callers, callerKinds[random.IntN(len(callerKinds))])
 		}

@@ -90,6 +90,7 @@
 // The engine copies that binding, and drops the answer to a cancelled or resent request. An upload installs its version
 // before it returns. Host.leaderChanged is closed before a new reign serves, and no runner is handed out from then
 // until the policies have been read again. A waiter's server resends the decision to the next leader.
+// Only the closing time of builtin:hours also applies to waiters, by the current binding (hours.go).
 //
 // P6. A new leader or one pause gives a correct policy no final fault. While program.awaitsCompiler is set, a timeout
 // or TooDeep becomes FaultNotLoaded, and counts for a separate breaker. That breaker stays open after a good probe only

@@ -69,6 +69,7 @@ type Host struct {
 
 	decisions decisionLog
 	chains    chainCache
+	hours     hoursCache
 	// warnedAt is when a fault was last written to log, in Unix seconds.
 	warnedAt atomic.Int64
 

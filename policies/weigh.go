@@ -174,12 +174,8 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 	}
 	switch {
 	case a.Decision == Denied:
-		detail := fmt.Sprintf("the policy %q denies it", b.Name)
-		if a.Reason != "" {
-			detail += ": " + a.Reason
-		}
-		denial := errorOf(ErrDenied.Kind, detail)
-		denial.Reason = a.Reason
+		denial := denialBy(b.Name, a.Reason)
+		denial.Semaphore = req.semaphore
 		return a, sum, denial
 	case a.Weight > semaphore.WeightMax:
 		// A weight or a cost out of range usually comes from a client's attribute. If that were a Fault, OnFaultAllow
@@ -212,6 +208,15 @@ func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, er
 		why = a.Fault.Detail
 	}
 	return a, sum, errorOf(kind, fmt.Sprintf("the policy %q failed: %s", b.Name, why))
+}
+
+// denialBy returns the error for a request that a policy denies. reason may be empty.
+func denialBy(policy, reason string) *engine.Error {
+	detail := fmt.Sprintf("the policy %q denies it", policy)
+	if reason != "" {
+		detail += ": " + reason
+	}
+	return &engine.Error{Kind: ErrDenied.Kind, Policy: policy, Reason: reason, Detail: detail}
 }
 
 // askPolicy asks the policy of a binding. It waits for up to loadTimeout if the policy is being loaded.

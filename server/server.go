@@ -315,7 +315,9 @@ func (s *Server) openEngine() error {
 	}
 	if s.cfg.Policies != nil {
 		cfg.Weigh = s.cfg.Policies.Weigh
+		cfg.Hours = s.cfg.Policies.Hours
 	}
+	cfg.MayStay = s.auth.MayStay
 	if s.cfg.LeaseLog != nil {
 		s.leaseLog.Start(s.cfg.LeaseLog)
 		cfg.Ended = s.leaseLog.Add

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
+	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
 // A balance is what is left of the budgets of an owner, which is a share (tenant) or one name of a template. An idle
@@ -348,21 +349,37 @@ func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
 	}
 }
 
-func TestAConsumeWithoutAKeyLeavesOnlyTheBalance(t *testing.T) {
+func TestConsumesWithoutAKeyLeaveFewTombstones(t *testing.T) {
 	t.Parallel()
-	w := newScriptRunner()
-	w.do(t, "put api quota=1000/day", "first: consume api")
-	records, memory := len(w.records), w.memory.Used()
-	for i := range 100 {
-		w.do(t, fmt.Sprint(i, ": consume api"))
-	}
-	if len(w.records) != records || w.memory.Used() != memory {
-		t.Errorf("got %d records and %d bytes, want %d and %d as before",
-			len(w.records), w.memory.Used(), records, memory)
-	}
-	if len(w.requests)+w.tombstoneMemory.Used()+w.leases.Len() > 0 {
-		t.Errorf("%d requests, %d bytes of tombstones and %d leases are left, want none",
-			len(w.requests), w.tombstoneMemory.Used(), w.leases.Len())
+	for name, test := range map[string]struct {
+		budget          string
+		memoryMax       int
+		atLeast, atMost int
+	}{
+		"a quota":                       {"quota=1000/day", 0, 200, 200},
+		"a rate that is prepaid":        {"rate=100000/1s", 0, 1, 2},
+		"a quota while memory is short": {"quota=1000/day", 40_000, 1, 100},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newScriptRunner()
+			w.LimitMemory(test.memoryMax)
+			w.do(t, "put api "+test.budget)
+
+			for i := range 300 {
+				if got := w.do(t, fmt.Sprint(i, ": consume api")); !strings.Contains(got, "consumed") {
+					t.Fatalf("got %q, want a grant", got)
+				}
+			}
+
+			if got := w.tombstoneMemory.Used() / tombstone.Bytes; got < test.atLeast || got > test.atMost {
+				t.Errorf("got %d tombstones, want %d to %d", got, test.atLeast, test.atMost)
+			}
+			w.do(t, "after 1m")
+			if len(w.requests)+w.tombstoneMemory.Used()+w.leases.Len() > 0 {
+				t.Errorf("%d requests, %d bytes of tombstones and %d leases are left after a minute, want none",
+					len(w.requests), w.tombstoneMemory.Used(), w.leases.Len())
+			}
+		})
 	}
 }
 

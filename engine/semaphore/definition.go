@@ -141,6 +141,7 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 			s.enqueue(e.r, onlyPlaceKept)
 		}
 	}
+	s.enforceHours(sem)
 	if sem.queue != emptyQueue && !sem.meetsDemand() {
 		sem.queue.demand = demand{}
 		for _, e := range sem.queue.list(sem.queue.len()) {

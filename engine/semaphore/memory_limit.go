@@ -89,7 +89,7 @@ func (r *request) footprint() int {
 		n += r.lease.Holder.callFootprint()
 	}
 	if w := cmp.Or(r.waiter, r.formerWaiter); w != nil {
-		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn)
+		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn) + len(w.sponsor)
 	}
 	return n
 }

@@ -83,6 +83,11 @@ func (s *State) serve(sem *semaphore) {
 		}
 		s.chooseShareOrder(sem)
 		r := sem.firstCandidate()
+		if s.hasLostToken(r) {
+			s.dequeue(r)
+			s.remove(r)
+			continue
+		}
 		changed := s.applyTemplates(r.semaphores...)
 		if !changed && r.waiter.sparesHolders { // r has put off revoking older leases of its supersede group.
 			changed = s.supersedeIfDue(r)

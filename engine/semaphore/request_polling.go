@@ -17,7 +17,7 @@ import (
 // queue for one Stay, and not for a thousand.
 //
 // Invariant: no caller knows of an uncollected lease. Only for that reason may it end early, as it does if it is
-// revoked or superseded, or its semaphore is paused.
+// revoked or superseded, or its semaphore is paused or outside its opening hours.
 
 // ReasonUncollected is the Ended.Reason of an uncollected lease that has expired because no poll came for it.
 const ReasonUncollected = "its caller did not come back to collect it"
@@ -27,6 +27,19 @@ func (r *request) polls() bool { return r.waiter.stay > 0 }
 
 // hasCaller reports whether a caller waits for the answer to r, which must not have been granted.
 func (r *request) hasCaller() bool { return r.state != statePlaceKept && !r.waiter.betweenPolls }
+
+// CheckSponsors sets the function that reports whether an Acquire.Sponsor may still take permits of the semaphores.
+// Between two polls, no server watches the token of a request. So mayStay is asked when the request's turn comes, and a
+// request that nobody could collect leaves the queue. mayStay must not change the State.
+func (s *State) CheckSponsors(mayStay func(sponsor string, semaphores []string) bool) {
+	s.mayStay = mayStay
+}
+
+// hasLostToken reports whether the waiter r is between two polls, and its token no longer allows the next poll.
+func (s *State) hasLostToken(r *request) bool {
+	w := r.waiter
+	return w.betweenPolls && w.sponsor != "" && s.mayStay != nil && !s.mayStay(w.sponsor, r.lease.semaphoreNames())
+}
 
 // validateStay is the part of Validate that concerns Stay.
 func (a *Acquire) validateStay() error {
@@ -105,6 +118,7 @@ func (s *State) resumeStay(r *request, a *Acquire) {
 		r.setCaller(a)
 		r.memory.Resize(a.Footprint())
 	}
+	r.waiter.sponsor = a.Sponsor
 	stay := min(a.Stay, r.lease.TTL)
 	if stay == r.waiter.stay || r.waiter.supersedesHolders { // A request that supersedes holders never polls.
 		return
@@ -161,15 +175,20 @@ func (r *request) pausedOrDisabled() bool {
 	})
 }
 
-// queueAgain handles a poll a that must not collect the lease of r, because r is pausedOrDisabled. It ends that lease,
-// and queues a at the old position of r. If a failover has lost what a policy decided for r, the policy must run again.
-// queueAgain then changes nothing and returns true, as Acquire does.
+// mayCollect reports whether work may start now under the uncollected lease of r.
+func (s *State) mayCollect(r *request) bool {
+	return !r.pausedOrDisabled() && s.denialByHours(r.semaphores) == nil
+}
+
+// queueAgain handles a poll a that may not collect the lease of r. It ends that lease, and treats a as a new request at
+// the old position of r. If a failover has lost what a policy decided for r, the policy must run again. queueAgain then
+// changes nothing and returns true, as Acquire does.
 func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	again := *a
 	again.Arrival = r.lease.arrival()
 	again.Told = Never // Never is the largest time, so the leader accepts Arrival, however old it is.
 	again.Stay = min(a.Stay, r.lease.TTL)
-	if r.formerWaiter != nil && r.fingerprint&weighedBit != 0 { // A policy has decided, and the decision is not lost.
+	if r.formerWaiter != nil && r.formerWaiter.weighed { // A policy has decided, and the decision is not lost.
 		r.copyPolicyDecision(&again)
 	}
 	if !again.Weighed && slices.ContainsFunc(r.semaphores, (*semaphore).hasPolicyOrShadow) {
@@ -178,13 +197,17 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
 	// The new request has the key of r, and may have its ID, so nothing of r may be kept for retries.
 	s.freeKey(r)
-	s.expireEarly(r, "a semaphore was paused or a slot was disabled before its caller came back")
+	reason := "the opening hours ended before its caller came back"
+	if r.pausedOrDisabled() {
+		reason = "a semaphore was paused or a slot was disabled before its caller came back"
+	}
+	s.expireEarly(r, reason)
 	return s.acquireNew(&again)
 }
 
 // copyPolicyDecision sets in a what the policies decided for r, which has an uncollected lease.
 func (r *request) copyPolicyDecision(a *Acquire) {
-	a.Weighed = true
+	a.MarkWeighed(a)
 	a.Policy = r.lease.Policy
 	a.TTL = r.lease.TTL
 	a.Priority = r.formerWaiter.priority
@@ -198,7 +221,7 @@ func (r *request) copyPolicyDecision(a *Acquire) {
 // arrival returns when the request for l first joined a queue. Unlike request.arrival, it survives every failover.
 func (l *Lease) arrival() time.Duration { return l.Granted - l.Waited }
 
-// expireEarly ends an uncollected lease now, as if it had expired. The reason is shown in the history.
+// expireEarly ends an uncollected or replaced lease now, as if it had expired. The reason is shown in the history.
 func (s *State) expireEarly(r *request, reason string) {
 	r.endReason = reason
 	s.endLease(r, EndExpired)

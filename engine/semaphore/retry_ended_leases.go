@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"slices"
+	"time"
 
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
@@ -105,7 +106,8 @@ func (s *State) trimEnded(r *request) {
 	}
 }
 
-// forget drops an ended lease. Before EndedKept is over it leaves a tombstone.
+// forget drops an ended lease. Before EndedKept is over it leaves a tombstone, except for a consume without a key,
+// which rememberKeylessConsume handles.
 func (s *State) forget(r *request) {
 	keylessConsume := r.wasConsumed() && r.key.name == ""
 	if s.now < r.endedAt+EndedKept && !keylessConsume {
@@ -115,6 +117,32 @@ func (s *State) forget(r *request) {
 	r.awaitsUsage = false
 	s.freeKey(r)
 	s.trimEnded(r)
+}
+
+// keylessConsumesMax is how many consumes without a key leave a tombstone in one second. It bounds their memory at
+// 1.2 MB.
+const keylessConsumesMax = 200
+
+// keylessConsumes counts the tombstones that consumes without a key have left in the second before resetAt.
+type keylessConsumes struct {
+	count   int
+	resetAt time.Duration
+}
+
+// rememberKeylessConsume leaves a tombstone for the granted consume r, which has no key. No client can repeat r. But if
+// this leader dies before it answers, the server of r sends it to the next leader, which must not charge it again.
+//
+// No request may be refused for the memory of such tombstones, so a state that has used a quarter of it leaves none.
+func (s *State) rememberKeylessConsume(r *request) {
+	k := &s.keylessConsumes
+	if s.now >= k.resetAt {
+		*k = keylessConsumes{resetAt: s.now + time.Second}
+	}
+	hasRoom := s.memory.Limit == 0 || s.memory.Used() <= s.memory.Limit/4
+	if hasRoom && k.count < keylessConsumesMax {
+		k.count++
+		s.addTombstone(r)
+	}
 }
 
 // addTombstone leaves a tombstone for a request that has ended.

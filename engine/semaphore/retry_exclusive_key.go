@@ -3,6 +3,7 @@ package semaphore
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -11,6 +12,9 @@ import (
 // Normally a call with the key of a waiter or a lease takes it over (retry_answers.go), so two jobs with one key could
 // both work. If both set Acquire.ExclusiveKey, the second job gets ErrKeyInUse instead. It can take the lease over only
 // after the holder has lost its connection and TakeoverDelay has passed, and the lease then gets a larger fence.
+//
+// The second job is new work, which the first job's grant has neither paid for nor been allowed. So where anything but
+// the permits decides whether work may start, the lease ends instead, and the second job is a new request (startAnew).
 
 // TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
 // its key.
@@ -52,6 +56,60 @@ func (s *State) failKeyInUse(r *request, a *Acquire) {
 		err.Detail += ", which may still be working; " + s.waysToEnd(r.lease)
 	}
 	s.fail(a.ID, err)
+}
+
+// mustStartAnew reports whether a begins another job with the exclusive key of the lease of r, and must meet a budget,
+// a backoff, a policy, a pause or a disabled slot. A revoked lease is handed on, so that the new job stops too.
+func (s *State) mustStartAnew(r *request, a *Acquire) bool {
+	isOtherJob := r.state == stateHeld && r.exclusion.on && a.exclusive() && a.Call.ID != r.call.ID
+	if !isOtherJob || r.lease.Revoked {
+		return false
+	}
+	return r.pausedOrDisabled() || slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
+		return sem.def.HasBudgets() || sem.budgets.BackoffUntil() > s.now || sem.def.Policy.Name != ""
+	})
+}
+
+// startAnew ends the lease of r, and treats a as a new request at the position of r. The result is that of Acquire.
+// The policies come first, because a later waiter would take the freed permits while they run.
+func (s *State) startAnew(r *request, a *Acquire) (needsPolicy bool) {
+	if !a.Weighed && slices.ContainsFunc(r.semaphores, (*semaphore).hasPolicyOrShadow) {
+		return true
+	}
+	again := *a
+	// Each new lease starts HoldMax again, so the position must end, or a job in a crash loop would keep its permits.
+	// A job whose group has a newer request keeps its old arrival, by which it is superseded.
+	if !r.reachedHoldMax(s.now-r.lease.arrival()) || r.hasNewerInGroup() {
+		again.Arrival = r.lease.arrival()
+		again.Told = Never // Never is the largest time, so the leader accepts Arrival, however old it is.
+	}
+	s.displace(r, a.Call)
+	s.freeKey(r)
+	s.expireEarly(r, "another job took over its key")
+	s.acquireNew(&again)
+	if successor := s.requests[a.ID]; successor != nil {
+		successor.displacedCalls = slices.Clone(r.displacedCalls)
+	}
+	return false
+}
+
+// PreviewFor returns the semaphores of a as its policies must see them. If a takes the key of another job over, the
+// permits of that job count as available, because its lease will end before a is granted.
+func (s *State) PreviewFor(now time.Duration, a *Acquire) []Semaphore {
+	previews := make([]Semaphore, len(a.Wants))
+	for i, want := range a.Wants {
+		previews[i] = s.Preview(now, want.Semaphore)
+	}
+	r := s.keys[key{a.Holder.owner(), a.Key}]
+	if r == nil || !s.mustStartAnew(r, a) {
+		return previews
+	}
+	for _, p := range r.lease.Permits {
+		if i := slices.IndexFunc(a.Wants, func(w Want) bool { return w.Semaphore == p.Semaphore }); i >= 0 {
+			previews[i].Status.Available += max(0, p.Weight-previews[i].Status.OverCommitted)
+		}
+	}
+	return previews
 }
 
 // waysToEnd returns advice for an error message: when l expires, and how to break it. The holder's machine may have

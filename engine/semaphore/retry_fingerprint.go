@@ -18,11 +18,27 @@ import (
 // weighedBit is the bit of a fingerprint that tells in which of the two ways a retry has to be hashed.
 const weighedBit uint64 = 1
 
-// fingerprint hashes the parameters that a retry must repeat. weighed says that a policy has seen the original request.
-// A policy may change TTL, priority and cost, so they are then left out, and the result has weighedBit set.
+// MarkWeighed sets Weighed in a, which is what the policies have made of the request sent. A policy may change TTL,
+// priority and cost, but a retry must repeat those that were sent. So a keeps the fingerprint of sent.
+func (a *Acquire) MarkWeighed(sent *Acquire) {
+	if sent.Key != "" {
+		a.SentFingerprint = sent.ownFingerprint()
+	}
+	a.Weighed = true
+}
+
+// ownFingerprint returns the fingerprint for a request that begins with a. A weighed request lacks SentFingerprint if it
+// has no key, or has passed through a server that does not know that field.
+func (a *Acquire) ownFingerprint() uint64 { return a.fingerprint(a.Weighed && a.SentFingerprint == 0) }
+
+// fingerprint hashes the parameters that a retry must repeat. With weighed, it leaves out TTL, priority and cost, which
+// a policy may have changed, and sets weighedBit. Up to release 0.22, each request with a policy was stored in that way.
 //
 // Fingerprints are stored, so the hashed text must never change. It is what encoding/json wrote in storage format 2.
 func (a *Acquire) fingerprint(weighed bool) uint64 {
+	if !weighed && a.SentFingerprint != 0 {
+		return a.SentFingerprint
+	}
 	wants := a.Wants
 	if len(wants) > 1 {
 		wants = slices.SortedFunc(slices.Values(wants), func(a, b Want) int {

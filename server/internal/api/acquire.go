@@ -98,6 +98,9 @@ func (q *AcquireRequest) BuildAcquire(
 		Supersede:        q.Supersede,
 		SupersedeHolders: q.SupersedeHolders,
 	}
+	if a.Stay > 0 {
+		a.Sponsor = who.Sponsor()
+	}
 	a.Holder.Name = q.Holder
 	if q.Holder == "" {
 		a.Holder.Name = holder.DefaultName()

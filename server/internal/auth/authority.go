@@ -108,6 +108,33 @@ func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	return current.MayAcquire(wants)
 }
 
+// Sponsor returns what the token of p depends on, for Authority.MayStay. That is the user of the tokens file who owns
+// or has issued the token, and for a signed token a line with the ID of the secret. It is "" without a token.
+func (p *Principal) Sponsor() string {
+	switch {
+	case p.secretID != "":
+		return fmt.Sprintf("%s\n%x", p.Issuer, p.secretID)
+	case p.hash != [sha256.Size]byte{}:
+		return p.Name
+	}
+	return ""
+}
+
+// MayStay reports whether a request of a sponsor may stay in the queue between two polls. It asks for any entry of the
+// sponsor's user, and not for the token itself, so that a poller keeps its place while its token is replaced.
+func (a *Authority) MayStay(sponsor string, semaphores []string) bool {
+	user, secretID, signed := strings.Cut(sponsor, "\n")
+	if signed && secretID != fmt.Sprintf("%x", a.secretID()) {
+		return false
+	}
+	if a.Tokens == nil || user == "" { // The oldest signed tokens name no issuer.
+		return true
+	}
+	return slices.ContainsFunc(a.Tokens.entriesOf(user), func(entry *Principal) bool {
+		return entry.May(ScopeLease) == nil && entry.MayUseAll(semaphores) == nil
+	})
+}
+
 // StillReads refuses a stream whose token has expired, was revoked, or may no longer read all that the patterns match.
 // Nil patterns stand for all semaphores.
 func (a *Authority) StillReads(who *Principal, patterns []string) error {

@@ -200,3 +200,38 @@ func TestAGuestIsASignedTokenThatMayNotOperate(t *testing.T) {
 		}
 	}
 }
+
+// A poller keeps its place while its user could still come back with some token.
+func TestAPollerStaysUntilItsSponsorLosesTheRightToAcquire(t *testing.T) {
+	testenv.VirtualTime(t, func(t *testing.T) {
+		a := newAuthority(t)
+		wanted := []string{"team/a1"}
+		own := login(t, a, "team", allowed)
+		signed := loginAs(t, a, own, "guest")
+		for name, test := range map[string]struct {
+			file string
+			want bool
+		}{
+			"unchanged":           {team, true},
+			"replaced":            {strings.Replace(admin, "name: admin", "name: team", 1), true},
+			"deleted":             {admin, false},
+			"without the scope":   {entry("team", "scopes: [read]"), false},
+			"for other resources": {entry("team", `scopes: [lease], semaphores: ["team/b*"]`), false},
+		} {
+			testenv.NoError(t, a.Tokens.Replace([]byte(test.file)))
+
+			for _, who := range []*auth.Principal{own, signed} {
+				if got := a.MayStay(who.Sponsor(), wanted); got != test.want {
+					t.Errorf("the entry is %s: %s may stay: got %t, want %t", name, who.Name, got, test.want)
+				}
+			}
+		}
+
+		testenv.NoError(t, a.Tokens.Replace([]byte(team)))
+		testenv.NoError(t, a.Engine.RotateSecret(t.Context()))
+
+		if a.MayStay(signed.Sponsor(), wanted) || !a.MayStay(own.Sponsor(), wanted) {
+			t.Error("a new secret must end the stay of a signed token, and of no other")
+		}
+	})
+}
