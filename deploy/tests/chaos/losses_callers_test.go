@@ -254,10 +254,10 @@ func (c *callers) remainingPause(r *replica) time.Duration {
 	return time.Duration(c.status(r).RestingMS) * time.Millisecond
 }
 
-// expectGrantsBy checks that the pause is no longer than the longest TTL, and that each server grants by the deadline.
-func (c *callers) expectGrantsBy(deadline time.Duration) {
-	if pause := c.remainingPause(c.replicas[0]); pause.Truncate(time.Second) > *holderTTL {
-		c.t.Errorf("grants pause for %v, want the longest TTL at most, which is %v", pause, *holderTTL)
+// expectGrantsBy checks that the pause is no longer than pauseMax, and that each server grants by the deadline.
+func (c *callers) expectGrantsBy(deadline, pauseMax time.Duration) {
+	if pause := c.remainingPause(c.replicas[0]); pause.Truncate(time.Second) > pauseMax {
+		c.t.Errorf("grants pause for %v, want at most %v", pause, pauseMax)
 	}
 	for number, r := range c.replicas {
 		err := c.contend(r, number)

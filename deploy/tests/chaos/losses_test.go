@@ -144,7 +144,11 @@ func runLossCase(t *testing.T, nodeCount int, loss loss, arrival arrival) {
 		c.awaitEndOfException(arrival.exception)
 	}
 
-	c.expectGrantsBy(c.lostAt + max(*holderTTL, floor) + *slack)
+	pauseMax := *holderTTL
+	if arrival.mayNotWarn { // A leader that never saw the lost data may have no witness either.
+		pauseMax = max(pauseMax, floor)
+	}
+	c.expectGrantsBy(c.lostAt+pauseMax+*slack, pauseMax)
 	c.stop()
 	limit := c.currentLimit()
 	if limit != loweredLimit && !arrival.mayNotWarn {
