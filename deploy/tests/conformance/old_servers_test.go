@@ -3,11 +3,15 @@ package conformance
 // This file has the scenarios with a server that is too old for the libraries.
 
 import (
+	"context"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -67,4 +71,34 @@ func useUpgradedServer(t *testing.T, a *actor) {
 
 	upgraded.Store(true)
 	a.acquire("anna", "gpu", client.Request{Limit: 1}).failsAs("no_permit")
+}
+
+// A holder with little time dials all servers in parallel. The server that it dials first is slow, and answers only
+// when the client has hung up on the other, which is too old. Giving up the slow dial would cost the lease.
+func passOldServerInParallelDial(t *testing.T, a *actor) {
+	oldServerLeft, noteLeft := context.WithCancel(t.Context())
+	defer noteLeft()
+	attached := make(chan struct{})
+	var open, dialled atomic.Bool
+	slowOrOld := func(p *peer) {
+		switch {
+		case !open.Load(): // The scenario must not begin at this server.
+		case !dialled.Swap(true):
+			<-oldServerLeft.Done()
+			p.welcome()
+			p.grantAll(time.Hour, sync.OnceFunc(func() { close(attached) }))
+		default:
+			p.send(message{"type": "welcome"})
+			p.serve(func(m message) { t.Errorf("the old server got %v, want no request", m) })
+			noteLeft()
+		}
+	}
+	others := scriptedServer(t, slowOrOld) + "," + scriptedServer(t, slowOrOld)
+	lease, first := holdAtFirstServer(t, a, "anna", 4*time.Second, others)
+
+	open.Store(true)
+	_ = first.ws.Close()
+
+	testenv.Receive(t, "the client attaches its lease at the slow server", attached)
+	lease.release()
 }

@@ -23,6 +23,7 @@ func TestAllClientsStayOrLeaveAlike(t *testing.T) {
 		{"pass a frozen server while their place is kept", library | timed, waitPastFrozenServer},
 		{"work on after a stall, a crash and a frozen server", timed, holdPastFrozenServer},
 		{"dial all servers for a lease with little time to spare", library | timed, hurryPastFrozenServers},
+		{"let no server that is too old win a parallel dial", library | timed, passOldServerInParallelDial},
 	})
 }
 

@@ -276,7 +276,10 @@ class Connection:
 
     def _on_message(self, socket: Socket, message: dict[str, Any]) -> None:
         """Handles a message of any socket. A hedge becomes the current socket, and an abandoned one is ignored."""
-        if self.socket and socket in self._hedges:
+        if socket in self._hedges and _is_too_old(socket):  # The slow server may yet answer.
+            del self._hedges[socket]
+            socket.close()
+        elif self.socket and socket in self._hedges:
             self.socket.close()
             self.socket = socket
             self._turn = self._hedges.pop(socket)
@@ -292,7 +295,7 @@ class Connection:
 
     def _dispatch(self, socket: Socket, message: dict[str, Any]) -> None:
         match message["type"]:
-            case "welcome" if not all(map(self.has, REQUIRED_FEATURES)):
+            case "welcome" if _is_too_old(socket):
                 self.leave(Problem("upgrade_required", TOO_OLD, 409))
             case "welcome":
                 self.open = True
@@ -316,6 +319,11 @@ class Connection:
                     self._logged.clear()
                 if message_type in ("granted", "consumed"):
                     self._redial.note_grant()
+
+
+def _is_too_old(socket: Socket) -> bool:
+    """Whether the server's welcome, which is its first message, lacks a required feature."""
+    return not all(feature in socket.features for feature in REQUIRED_FEATURES)
 
 
 def _is_unauthenticated(error: Exception) -> bool:

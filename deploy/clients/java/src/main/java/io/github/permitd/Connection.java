@@ -155,7 +155,10 @@ final class Connection implements Socket.Owner {
 
     @Override
     public void received(Socket socket, Message message) {
-        if (hedges.containsKey(socket)) {
+        if (hedges.containsKey(socket) && isTooOld(message)) { // The slow server may yet answer.
+            hedges.remove(socket);
+            socket.close();
+        } else if (hedges.containsKey(socket)) {
             parked.add(current);
             current = socket;
             redial.hedgeWon(hedges.remove(socket));
@@ -177,13 +180,21 @@ final class Connection implements Socket.Owner {
         }
     }
 
+    private static boolean isTooOld(Message welcome) {
+        return !featuresOf(welcome).containsAll(REQUIRED_FEATURES);
+    }
+
+    private static List<String> featuresOf(Message welcome) {
+        return welcome.list("features", JsonElement::getAsString);
+    }
+
     private void welcomed(Message welcome) {
         warmJvm = true;
-        features = welcome.list("features", JsonElement::getAsString);
-        if (!features().containsAll(REQUIRED_FEATURES)) {
+        if (isTooOld(welcome)) {
             fail(PermitdException.serverTooOld());
             return;
         }
+        features = featuresOf(welcome);
         servers.markReached();
         rejectionsInARow = 0;
         routeMissingSince = OptionalDouble.empty();
