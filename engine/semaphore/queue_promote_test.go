@@ -67,9 +67,9 @@ func TestAPromotedRequestIsToldThatItIsFirstAmongTenants(t *testing.T) {
 		}
 		w.do(t, "after 1s")
 		got := w.promoteAndHear(t, "w39")
-		if got.Ahead != 0 || *got.AheadTotal != 0 || got.Estimate.Expected != 9*time.Second || got.Arrival != arrival {
+		if got.Ahead != 0 || got.AheadTotal != 0 || got.Estimate.Expected != 9*time.Second || got.Arrival != arrival {
 			t.Errorf("short of %s: got %+v with %d ahead in all, want nobody ahead, 9 s and the arrival %v",
-				short, got, *got.AheadTotal, arrival)
+				short, got, got.AheadTotal, arrival)
 		}
 	}
 }

@@ -125,9 +125,9 @@ func (room *waitingRoom) checkPositions() {
 		tenant := v.Attributes["tenant"]
 		at := room.requests[v.ID].blockedAt().name
 		ahead := ofTenant[[2]string{at, tenant}]
-		if !isClose(v.heard.Ahead, ahead) || !isClose(*v.heard.AheadTotal, ofAll[at]) {
+		if !isClose(v.heard.Ahead, ahead) || !isClose(v.heard.AheadTotal, ofAll[at]) {
 			room.t.Fatalf("request %s at %s: got %d ahead and %d in total, want %d and %d",
-				v.ID, at, v.heard.Ahead, *v.heard.AheadTotal, ahead, ofAll[at])
+				v.ID, at, v.heard.Ahead, v.heard.AheadTotal, ahead, ofAll[at])
 		}
 		for _, want := range v.Wants {
 			ofAll[want.Semaphore]++

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -65,7 +64,7 @@ func (c *windowCase) do(step []string) {
 	case "leave":
 		c.ch.cancelOrRelease(c.acquire())
 	case "read":
-		c.receive(`{"type":"waiting","ref":%q,"ahead":10}`, c.refs[number(1)-1])
+		c.receive(`{"type":"waiting","ref":%q,"ahead":10,"ahead_total":10}`, c.refs[number(1)-1])
 	case "pong":
 		c.now = c.markerSentAt + millis(1)
 		clock := c.markerSentAt + millis(2) + clockAhead
@@ -76,8 +75,7 @@ func (c *windowCase) do(step []string) {
 	case "watch":
 		c.watched = c.call(millis(1), millis(2))
 	case "waiting":
-		total := cmp.Or(append(step, "")[2], "null")
-		c.receive(`{"type":"waiting","ref":%q,"ahead":%d,"ahead_total":%s}`, c.watched.ref, number(1), total)
+		c.receive(`{"type":"waiting","ref":%q,"ahead":%d,"ahead_total":%d}`, c.watched.ref, number(1), number(2))
 	case "refuse":
 		c.receive(`{"type":"refused","ref":%q,"status":409,"kind":%q}`, c.watched.ref, step[1])
 	default:

@@ -150,7 +150,7 @@ type (
 		// How many requests are ahead of yours. With `share_by`, only those of your tenant count.
 		Ahead int `json:"ahead"`
 		// How many earlier requests of all tenants wait.
-		AheadTotal *int `json:"ahead_total,omitempty"`
+		AheadTotal int `json:"ahead_total"`
 		// Send this value if you have to ask again, to get your position back even after a restart of the server.
 		Place string `json:"place,omitempty"`
 		// True if nothing is granted until an operator resumes the semaphore.

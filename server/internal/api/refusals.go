@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -82,7 +81,7 @@ type Busy struct {
 	Ahead        int   `json:"ahead"`          // With `no_permit`, how many requests of your tenant were ahead.
 	RetryAfterMS int64 `json:"retry_after_ms"` // With `no_permit`, after how many milliseconds you should try again.
 	// With `no_permit`, how many requests of all tenants came before yours.
-	AheadTotal *int `json:"ahead_total,omitempty"`
+	AheadTotal int `json:"ahead_total"`
 	// With `no_permit`, the milliseconds within which you must ask again with the same `key`. It is left out if you
 	// sent no `stay`.
 	StayMS int64 `json:"stay_ms,omitempty"`
@@ -235,7 +234,7 @@ func withRefusalAdvice(detail string, r *engine.Refusal) string {
 	switch o := r.Obstacle; {
 	case r.Stay > 0:
 		return fmt.Sprintf("%s; yours stays in the queue with %d ahead: ask again with the same key within %s",
-			detail, *cmp.Or(r.AheadTotal, &r.Ahead), parse.FormatDuration(r.Stay))
+			detail, r.AheadTotal, parse.FormatDuration(r.Stay))
 	case r.Paused, o.Cause == semaphore.CausePaused:
 		advice = "; waiting does not help until an operator acts, so "
 	case o.AwaitsSave:
