@@ -66,8 +66,8 @@ func (l *leader) meterOf(name string) Meter {
 }
 
 // SetPausedWith pauses or resumes a semaphore that a template defines, without declaring it. reason is stored with a
-// pause. If ok is false, nothing has changed and the caller must use Put. semaphore.State.SetPaused says when that
-// happens, and lists the errors.
+// pause. If ok is false, nothing has changed and the caller must use Put. semaphore.State.SetPausedWith says when
+// that happens, and lists the errors.
 func (e *Engine) SetPausedWith(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (s Semaphore, ok bool, err error) {

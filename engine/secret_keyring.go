@@ -14,8 +14,8 @@ import (
 )
 
 // keyring lets leases outlive the rotation of the secret that signed their lease strings. It lists the current secret
-// and the replaced secrets whose leases may still be held, the newest first. Each replaced secret comes
-// with the last fence that it signed.
+// and the replaced secrets whose leases may still be held, the newest first. Each replaced secret comes with the last
+// fence that it signed.
 //
 // In "NEW,OLD:900,OLDER:400", OLDER signs the leases with fences up to 400, OLD those from 401 to 900, and NEW all
 // later ones. After a loss of data, quorum/loss.go reads and writes this form too.

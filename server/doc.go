@@ -94,7 +94,7 @@
 //  3. Decide whether a retry must have the same value (retry_fingerprint.go there) or replaces it (retry_answers.go).
 //     Fingerprints are stored, so hash the field only if it is set.
 //  4. If a lease keeps it, add it to Lease and newLease, write it in store_write.go and read it in store_load.go.
-//     Package storage in engine/internal says whether that needs a new storage format.
+//     Package storage in engine/internal says what a rolling upgrade demands of it.
 //  5. Announce it as a feature, and add it to the four clients and to command/internal/cli/request_flags.go.
 //
 // # Announcing a feature
@@ -104,8 +104,8 @@
 // "make openapi". The Go client asks for a feature with connection.supports, in client/features.go.
 //
 // A field that limits the request, as "rate" does, is always sent, since it is safer to be refused than to be granted
-// without it. An older leader drops unknown fields, so a follower forwards such a request as a new command
-// (engine/wire.go).
+// without it. An older leader drops unknown fields, but refuses an unknown command. So a follower must forward such a
+// request as a new command (engine/wire.go).
 //
 // REST has no "welcome". There a client uses a header, or sends the field and passes the refusal on to its caller.
 package server

@@ -211,7 +211,7 @@ func (s *Server) fail(w *httpio.ResponseWriter, r *http.Request, err error) {
 }
 
 // serveWeb passes a request to Config.Web, and adds api.RouteAdvice to a refusal in plain text. That refusal must not
-// become a problem, because clients take the kind not_found for a server of an older release.
+// become a problem, because for the kind not_found, clients suggest that the server is too old.
 func (s *Server) serveWeb(w *httpio.ResponseWriter, r *http.Request) {
 	s.cfg.Web.ServeHTTP(w, r)
 	h := w.Header()

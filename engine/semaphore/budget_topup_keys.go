@@ -50,8 +50,8 @@ type topUpKey struct {
 // the tenant that t reaches, or of "" for the common budget. The hash is stored, so never change it.
 //
 // Unlike the key of an acquire, a key may come again with other parameters. One invoice often tops up a daily and a
-// monthly quota, and is refunded later, all under its one number. Refusing those calls
-// would lose what a customer has paid for.
+// monthly quota, and is refunded later, all under its one number. Refusing those calls would lose what a customer has
+// paid for.
 func (t TopUp) keyHash(balance string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %d %x", balance, t.Budget, t.Amount, t.Key))
 	return hex.EncodeToString(sum[:16])

@@ -421,7 +421,7 @@ func (g *generator) pause() {
 	b, paused := g.drawBook(), g.random.oneIn(2)
 	g.applyPendingTemplate(b)
 	g.logStep("pause %s: %v", b.name, paused)
-	_, done, err := g.state.SetPaused(g.now, time.Time{}, b.name, paused, Condition{}, "")
+	_, done, err := g.state.SetPausedWith(g.now, time.Time{}, b.name, paused, "", Condition{}, "")
 	// done is false if the name cannot have a pause of its own. Resuming a name that is not paused changes nothing.
 	if g.succeeded(err) && done && (paused || b.Paused) {
 		b.ownPause = &paused

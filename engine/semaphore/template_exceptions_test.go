@@ -35,9 +35,9 @@ func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 	for _, name := range []string{"a", "t/a", "t/d", "z"} {
 		check(w.Put(w.now, at, name, Definition{Limit: 1}, Condition{}, "ops"))
 	}
-	check(w.SetPaused(w.now, at, "t/b", true /* paused */, Condition{}, "ops"))
-	check(w.SetPaused(w.now, at, "t/c", true /* paused */, Condition{}, "ops"))
-	check(w.SetPaused(w.now, at, "t/c", false /* paused */, Condition{}, "ops"))
+	check(w.SetPausedWith(w.now, at, "t/b", true /* paused */, "", Condition{}, "ops"))
+	check(w.SetPausedWith(w.now, at, "t/c", true /* paused */, "", Condition{}, "ops"))
+	check(w.SetPausedWith(w.now, at, "t/c", false /* paused */, "", Condition{}, "ops"))
 	w.do(t, "new leader")
 
 	first, moreAfterFirst := w.Exceptions(w.now, "t/", "", 2)

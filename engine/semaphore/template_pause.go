@@ -20,20 +20,13 @@ func pauseDetails(d, old *Definition, at time.Time, by string) Pause {
 	return Pause{Reason: d.Pause.Reason, By: by, At: at.UnixMilli()}
 }
 
-// SetPaused pauses or resumes one semaphore that a template defines, even an unused one. The semaphore goes on
+// SetPausedWith pauses or resumes one semaphore that a template defines, even an unused one. The semaphore goes on
 // following the template in all else. Its pause lasts until the semaphore itself is resumed. If it is resumed while its
-// template is paused, it is exempt from that pause, but not from the template's next one. at is the wall time of the
-// change, and by is the operator.
+// template is paused, it is exempt from that pause, but not from the template's next one. reason may be empty. at is
+// the wall time of the change, and by is the operator.
 //
 // ok is false, and nothing changes, if no template defines the name. The caller must then use Put. Errors are
 // ErrInvalid, ErrRevMismatch and the error of the memory quota.
-func (s *State) SetPaused(
-	now time.Duration, at time.Time, name string, paused bool, c Condition, by string,
-) (_ Semaphore, ok bool, _ error) {
-	return s.SetPausedWith(now, at, name, paused, "", c, by)
-}
-
-// SetPausedWith is SetPaused with a reason for the pause.
 func (s *State) SetPausedWith(
 	now time.Duration, at time.Time, name string, paused bool, reason string, c Condition, by string,
 ) (_ Semaphore, ok bool, _ error) {

@@ -43,7 +43,7 @@ func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
 	// Names inherit their template's pause, unless they were paused or resumed by name.
 	check(w.PutTemplate(w.now, at, "db/*", paused(1, "all"), Condition{}, "ops"))
 	check(w.SetPausedWith(w.now, at, "db/own", true /* paused */, "one", Condition{}, "ci"))
-	check(w.SetPaused(w.now, at, "db/exempt", false /* paused */, Condition{}, "ci"))
+	check(w.SetPausedWith(w.now, at, "db/exempt", false /* paused */, "", Condition{}, "ci"))
 	check(w.PutTemplate(w.now, at, "db/*", paused(2, ""), Condition{}, "ci"))
 	expectAfterFailover("db/other", Pause{Reason: "all", By: "ops", At: 1000})
 	expectAfterFailover("db/exempt", Pause{})

@@ -108,7 +108,7 @@ func TestALeaderReplacesTheCopiesOfATemplateThatFormat4Stored(t *testing.T) {
 	w := newWorkload(t)
 	w.define("m/*", withTenants(5, 100))
 	w.holdNames(3)
-	if _, _, err := w.state.SetPaused(w.now, time.Time{}, "m/1", true /* paused */, Condition{}, ""); err != nil {
+	if _, _, err := w.state.SetPausedWith(w.now, time.Time{}, "m/1", true /* paused */, "", Condition{}, ""); err != nil {
 		t.Fatal(err)
 	}
 	w.run(time.Second)

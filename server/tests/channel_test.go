@@ -74,7 +74,6 @@ func TestALeaseIsGrantedRenewedAndReleasedOverTheChannel(t *testing.T) {
 }
 
 // A client can match an error to its call only by the ref. Without one, the call hangs and then counts as an outage.
-// JavaScript libraries up to 0.15 write the ref after the program's own fields.
 func TestAnErrorRepeatsARefThatComesAfterTheMistake(t *testing.T) {
 	t.Parallel()
 	w := servertest.Serve(t).Open()

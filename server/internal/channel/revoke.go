@@ -11,10 +11,10 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// An older client would ignore the message "revoked" and work on. So only a client that announces it gets that message.
+// A client that does not know the message "revoked" would work on. So only a client that announces it gets it.
 
-// UnderstandsRevoke reports whether a client has announced that it handles api.RevokedMessage. It does so outside its
-// messages, since older servers refuse unknown fields.
+// UnderstandsRevoke reports whether a client has announced that it handles api.RevokedMessage. It does so in a header
+// or as a subprotocol.
 func UnderstandsRevoke(r *http.Request) bool {
 	for feature := range strings.SplitSeq(strings.Join(r.Header.Values("Permitd-Features"), ","), ",") {
 		if strings.EqualFold(strings.TrimSpace(feature), "revoke") {

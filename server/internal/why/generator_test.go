@@ -169,7 +169,7 @@ func (s *scene) advanceWithPolls(d time.Duration) {
 }
 
 func (s *scene) setPaused(name string, paused bool) {
-	_, ofTemplate, err := s.state.SetPaused(s.now, time.Now(), name, paused, engine.Condition{}, "ops")
+	_, ofTemplate, err := s.state.SetPausedWith(s.now, time.Now(), name, paused, "", engine.Condition{}, "ops")
 	s.must(nil, err)
 	if !ofTemplate {
 		s.edit(name, func(d *engine.Definition) { d.Paused = paused })
