@@ -130,7 +130,11 @@ func TestAChangeThatForgetsWhatWasSpentWarns(t *testing.T) {
 		{"delete key/own --yes", ""}, // the template has a quota of that name
 		{"edit kind --quota requests=1000/month", "the budget requests of kind changes between a rate and a quota"},
 		{"edit tenants --share-quota acme:calls=6/month", ""},
-		{"edit tenants --share-quota beta:other=6/month", "a tenant of tenants may have used some of the quota calls"},
+		{"edit tenants --share-quota gamma:other=6/month", ""},
+		{
+			"edit tenants --share-quota beta:other=6/month --share-quota beta:calls=",
+			"a tenant of tenants may have used some of the quota calls",
+		},
 		{"edit tenants --share-by team", "because share_by changes"},
 		{"template put key/a* 1", "key/a* may have used some of the quota calls"},
 		{"template put key/b* --quota calls=1/month", ""},

@@ -52,6 +52,10 @@ func TestAChangeWarnsOfWhatItMissesOrTakesAway(t *testing.T) {
 		{
 			name: "first budget of a tenant", setUp: []string{tenants},
 			command: "edit api --share-budget acme:tokens=50/s",
+		},
+		{
+			name: "removed budget of a tenant", setUp: []string{tenants},
+			command: "edit api --share-budget acme:tokens=50/s --share-quota acme:requests=",
 			want:    "the quota requests of * does not limit the tenant acme of api",
 		},
 		{

@@ -71,7 +71,7 @@ func (op *Handlers) NoteDeclareReport(w http.ResponseWriter, r *http.Request, _ 
 	}
 	var report api.DeclareReport
 	if json.Unmarshal(body, &report) != nil || report.Server == "" {
-		return api.BadRequest("", "this route is only for the reports of permitd serve --declare")
+		return api.BadRequest("", "this route is only for the reports of permitd's own servers")
 	}
 	answer := op.declarers.note(time.Now(), &report)
 	var entries []engine.Entry

@@ -171,8 +171,8 @@ func (s *serveOptions) declareLoop(
 			time.Sleep(time.Second)
 			continue
 		}
-		// A higher limit stays if the cluster has no record of its entry yet, and Import returns that as a
-		// problem. The rest of the file was imported, so such problems alone are logged but do not count as a failure.
+		// A higher limit stays if the cluster has no record of its entry yet, and Import returns that as a problem.
+		// The rest of the file was imported, so such problems alone are logged but do not count as a failure.
 		problems, _ := errors.AsType[*declare.Problems](err)
 		onlyLimits := problems != nil && problems.OnlyLimits
 		s.importFailed.Store(err != nil && !onlyLimits)
