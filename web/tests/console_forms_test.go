@@ -77,13 +77,13 @@ func TestAnEditOfACustomerKeepsItsOtherBudgetsAndTheEndOfItsTrial(t *testing.T) 
 	t.Parallel()
 	s := serve(t)
 	s.mustRequest("PUT", "templates/api-*", `{"observe_only":true,"share_by":"tenant","share_budgets":{"*":{
-		"burst":{"rate":"5/1m"},"daily":{"quota":10,"per":"day","zone":"Asia/Tokyo"}}}}`)
+		"calls":{"rate":"5/1m"},"daily":{"quota":10,"per":"day","zone":"Asia/Tokyo","counts":"calls"}}}}`)
 	v := openTab(t, s.url+"/#/semaphores/api-eu")
 	v.click("Edit…")
 	v.waitUntil(`document.querySelector("[name=share_quotas]").value += "\nacme:daily=50/day"`)
 	v.submitDialog("Save the settings")
 	expectParts(t, s.mustRequest("GET", "semaphores/api-eu", ""), `"trial_of":"api-*"`,
-		`"acme":{"burst":{"rate":"5/1m"},"daily":{"rate":"","quota":50,"per":"day","zone":"Asia/Tokyo"}}`)
+		`"acme":{"calls":{"rate":"5/1m"},"daily":{"rate":"","quota":50,"per":"day","zone":"Asia/Tokyo","counts":"calls"}}`)
 }
 
 func TestAConflictIsExplainedWithoutHeaders(t *testing.T) {
