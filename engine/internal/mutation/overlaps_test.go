@@ -53,7 +53,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a PUT ends a pause that has just begun", "semaphores.go", twin + "^a_name_of_a_template$",
-		edit{"staysPaused(present) != want.Paused", "staysPaused(present) != want.Paused && (!MUTANT || want.Paused)"},
+		edit{"Definition.Paused != want.Paused", "Definition.Paused != want.Paused && (!MUTANT || want.Paused)"},
 	},
 	{
 		"a PUT keeps a pause that has just ended", "semaphores.go", twin + "^a_name_of_a_paused_template$",

@@ -199,12 +199,13 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 			return err
 		}
 		next := func(present *semaphore.Template) (engine.Definition, error) {
+			exists := present.Rev > 0 // Another request may have created the template meanwhile.
 			switch {
 			case !inheritsPause:
 			case present.Definition.Paused:
 				change.pauseWarning = lint.StaysPaused("the template " + pattern)
 				return want.WithPause(true, ""), nil
-			case present.Rev == 0 && wider.Definition.Paused:
+			case !exists && wider.Definition.Paused:
 				change.pauseWarning = lint.BeginsPaused(pattern, "")
 				if who.May(auth.ScopeRead) == nil && who.Sees(wider.Pattern) {
 					change.pauseWarning = lint.BeginsPaused(pattern, wider.Pattern)
