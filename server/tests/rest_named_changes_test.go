@@ -27,7 +27,7 @@ func TestAPutKeepsThePauseWithItsReason(t *testing.T) {
 		t.Errorf("a narrower template: got %s, want the pause for a repair", got)
 	}
 	for _, name := range []string{"jobs", "ci-us", "ci-eu"} {
-		s.ExpectStatus(423, "POST", "/v1/semaphores/"+name+"/acquire", "")
+		s.ExpectStatus(423, "POST", "/v1/semaphores/"+name+"/acquire", "wait=0")
 	}
 }
 
@@ -101,7 +101,7 @@ func TestEnforcingATemplateEndsTheTrialsThatEditsHaveCopied(t *testing.T) {
 
 			for name, second := range map[string]int{"edited": 423, "form": 423, "asked": 200, "put": 200} {
 				s.ExpectStatus(200, "POST", names+name+"/acquire", "wait=5s")
-				s.ExpectStatus(second, "POST", names+name+"/acquire", "")
+				s.ExpectStatus(second, "POST", names+name+"/acquire", "wait=0")
 			}
 			s.AwaitText("enforced with the template api*", "/v1/events")
 		})
