@@ -16,6 +16,7 @@ import (
 func newRebootWorld(t *testing.T) (*world, *replica) {
 	w := newWorld(t, 1)
 	w.nodes = w.nodes[:1]
+	w.nodes[0].Save() // From its first save on, the node is like a default Redis.
 	first := w.start("first")
 	for name, b := range map[string]semaphore.Budget{
 		"quota": {Amount: 10, Window: "month"},

@@ -42,9 +42,12 @@ func (s *serverInfo) judgeAppendOnly(commandStats map[string]string) {
 
 // followAppendOnly is judgeAppendOnly for a poll, which knows from the poll before it whether appendonly was off.
 func (s *serverInfo) followAppendOnly(before serverInfo) {
+	wasOff := before.info["aof_enabled"] != "1"
 	s.switchedOn = before.switchedOn
-	hadNoFile := before.info["aof_enabled"] != "1" || before.firstFilePending
-	s.firstFilePending = hadNoFile && s.isRewriting()
+	if wasOff && s.info["aof_enabled"] == "1" { // rule: a poll notices that appendonly was switched on
+		s.switchedOn = true
+	}
+	s.firstFilePending = (wasOff || before.firstFilePending) && s.isRewriting()
 }
 
 // isRewriting reports whether Redis is writing a new append-only file, or is about to, as after a first file

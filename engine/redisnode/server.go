@@ -22,7 +22,7 @@ type serverInfo struct {
 	info    map[string]string
 	config  map[string]string // config is empty if the user may not run CONFIG GET.
 
-	// switchedOn says that appendonly seems to have been switched on between Redis's start and this connection's.
+	// switchedOn says that appendonly seems to have been switched on since Redis started.
 	switchedOn bool
 	// firstFilePending says that appendonly was switched on, and that Redis has not completed its first file.
 	firstFilePending bool

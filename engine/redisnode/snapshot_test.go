@@ -124,6 +124,43 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 	}
 }
 
+// An operator has switched appendonly on, but not in Redis's file of settings. No leader replaces the snapshot of a Redis
+// with an append-only file. After a power cut, Redis loads that snapshot, and looks like a default Redis.
+func TestAStopUnderAnAppendOnlyFileKeepsNoBudgetIfRedisLoadsItsSnapshot(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t, savesByDefault...)
+	server.Do("CONFIG", "SET", "appendonly", "yes")
+	awaitRewrite(server)
+	spendAndStop(t, server)
+	server.Do("SAVE")
+	second := startReplica(t, server)
+	reign := second.awaitReign(t)
+	awaitEndOfWait(t, reign)
+	commit(t, reign, map[string]string{"spent": "1000"})
+
+	server.Kill()
+	second.Close()
+	server.Restart()
+
+	expectBudgetsKept(t, startReplica(t, server).awaitReign(t), false)
+}
+
+// A server connects before a boot script switches appendonly on. Redis has loaded its snapshot all the same.
+func TestARedisThatGetsAppendOnlyUnderAnOpenConnectionAttestsNoStop(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	conn := connect(t, nodeAt(t, server.Addr))
+	mustRecord(t, conn)
+
+	server.Do("CONFIG", "SET", "appendonly", "yes")
+
+	for poll := range 2 {
+		if mustRecord(t, conn).AttestsStop {
+			t.Errorf("poll %d attests a stop, want no trust in a Redis that has started without its append-only file", poll)
+		}
+	}
+}
+
 func TestARestartOfTheServerAloneMakesRedisSaveOnlyIfItHasSavedTheStop(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, savesByDefault...)
