@@ -158,7 +158,9 @@ func (s *State) dropShareBalances(sem *semaphore) {
 
 // ownBalances yields the balances that the semaphores hold.
 func (s *State) ownBalances(yield func(*budget.Balance) bool) {
-	s.semaphores.Scan(func(_ string, sem *semaphore) bool { return yield(&sem.budgets) })
+	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
+		return yield(&sem.budgets) && (!sem.hasAddedRates() || yield(&sem.added.balance))
+	})
 }
 
 // nextLedgerWork returns when to call ledger.Expire. The ledger waits while a changed template is being applied to its

@@ -123,10 +123,13 @@ func (s *State) nextName(prefix, after string) string {
 	return next
 }
 
-// commonBalance returns the balance of the named semaphore's common budgets, without loading the semaphore.
+// commonBalance returns the balance of the named semaphore's common budgets and added rates, without loading
+// the semaphore. The caller must not change it.
 func (s *State) commonBalance(name string) *budget.Balance {
 	if sem, ok := s.findLoaded(name); ok {
-		return &sem.budgets
+		all := sem.budgets.Copy()
+		all.Join(sem.addedBalance())
+		return &all
 	}
 	return s.ledger.Open(name, s.rulesOfKey(name))
 }

@@ -63,7 +63,9 @@ func meantCost(semaphores []*semaphore, given map[string]int64, name string) str
 }
 
 func isCounted(semaphores []*semaphore, cost string) bool {
-	return slices.ContainsFunc(semaphores, func(sem *semaphore) bool { return slices.Contains(sem.costs(), cost) })
+	return slices.ContainsFunc(semaphores, func(sem *semaphore) bool {
+		return slices.Contains(sem.costs(), cost) || (sem.hasAddedRates() && cost == rateBudget)
+	})
 }
 
 // omittedCostLike returns a cost of sem that is Similar to name and missing from given, or "".
@@ -121,6 +123,9 @@ func knownCosts(semaphores []*semaphore) string {
 		labels = append(labels, sem.label())
 		for _, cost := range sem.costs() {
 			known[cost] = true
+		}
+		if sem.hasAddedRates() {
+			known[rateBudget] = true
 		}
 	}
 	if len(known) == 0 {

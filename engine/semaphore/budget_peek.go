@@ -79,12 +79,17 @@ func (s *State) findForPeek(a *Acquire, name string) (*semaphore, *Error) {
 
 // withRatesOf returns sem, or a preview with the rates and the balances that a consume like a would find.
 func (s *State) withRatesOf(sem *semaphore, a *Acquire) (*semaphore, *Error) {
-	if !sem.definedByCallers() {
+	if a.Rate == nil || (!sem.definedByCallers() && !sem.takesRates()) {
 		return sem, nil
 	}
 	rates, _, err := s.planRates(sem, a)
 	if rates == nil {
 		return sem, err
+	}
+	if !sem.definedByCallers() {
+		preview := new(*sem)
+		preview.added = s.newAdditions(sem, &sem.def, Named{Rates: rates}, sem.addedBalance())
+		return preview, nil
 	}
 	preview := s.newSemaphore(sem.name, withRates(sem.def, rates))
 	preview.budgets.Inherit(inheritedBuckets(&sem.budgets, preview.def.Limits.Budgets))
@@ -95,7 +100,7 @@ func (s *State) withRatesOf(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 // refillOwnRates fills the rates that requests have named for sem. Only their owner may do that, and only by naming
 // exactly these rates. Otherwise a route with 100/h could refill one with 3/h.
 func (s *State) refillOwnRates(sem *semaphore, a *Acquire) *Error {
-	if sem.named().Rates == nil && !setsRate(&sem.def) {
+	if !sem.hasAddedRates() && !SetsRate(&sem.def) {
 		return nil // There is nothing to fill.
 	}
 	if !sem.hasRatesOf(a) || !sem.ownsRates(&a.Holder) {

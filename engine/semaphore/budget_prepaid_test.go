@@ -19,7 +19,9 @@ import (
 func auditRates(s *State, semaphores []*semaphore, records map[string]string) error {
 	balances := map[string]*budget.Balance{}
 	for _, sem := range semaphores {
-		balances[usagePrefix+sem.name] = &sem.budgets
+		all := sem.budgets.Copy()
+		all.Join(sem.addedBalance())
+		balances[usagePrefix+sem.name] = &all
 	}
 	for key, b := range s.ledger.Range("", "") {
 		balances[budget.RecordPrefix+key] = b

@@ -171,7 +171,7 @@ func (s *State) Refill(now time.Duration, name string, f Refill) (Semaphore, err
 	s.Expire(now)
 	sem, err := s.findOrCreate(name, "" /* user */)
 	if err == nil {
-		err = f.check(name, &sem.def)
+		err = f.check(name, new(withNamed(sem.def, sem.addedOrNil())))
 	}
 	if err != nil {
 		return Semaphore{}, err
@@ -244,6 +244,9 @@ func (s *State) refill(sem *semaphore, f refilling) {
 	}
 	s.noteNewBudgets(sem) // The ledger drops a balance that is full, and the next grant creates its buckets again.
 	s.markUsageDirty(sem)
+	if sem.hasAddedRates() && f.Share == "" {
+		sem.added.balance.Fill(f.Budget, s.fence, f.kept.Common)
+	}
 	switch {
 	case f.Common:
 		sem.budgets.Fill(f.Budget, sem.unpaidFence, f.kept.Common)

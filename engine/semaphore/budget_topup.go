@@ -49,7 +49,7 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 	case sem == nil:
 		return ToppedUp{}, unknownSemaphore(name)
 	}
-	if err := t.check(name, &sem.def); err != nil {
+	if err := t.check(name, new(withNamed(sem.def, sem.addedOrNil()))); err != nil {
 		return ToppedUp{}, err
 	}
 	sem, err := s.findOrCreate(name, "" /* user */)
@@ -91,6 +91,9 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 }
 
 func (s *State) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
+	if t.Share == "" && sem.hasAddedRates() && sem.added.budgets[t.Budget] != (Budget{}) {
+		return &sem.added.balance
+	}
 	if t.Share == "" {
 		return &sem.budgets
 	}

@@ -93,6 +93,7 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 		Uncharged: map[string]int64{},
 	}
 	sem.budgets.Correct(&c, min(u.Backoff, sem.def.BackoffMax()))
+	sem.addedBalance().Correct(&c, 0 /* backoff */)
 	s.shareBalance(sem, p.Share).Correct(&c, 0 /* backoff */)
 	p.Cost = c.Cost
 	s.correctUnpaid(sem, p, u.Used, refund)
@@ -131,7 +132,9 @@ func hasSameBalances(a, b *Definition) bool {
 func (s *State) mayReportLate(r *request) bool {
 	takenForExpired := r.endCause == EndReleased && s.now-r.lease.Granted > r.lease.TTL/2
 	lost := r.endCause == EndExpired || r.endCause == EndBroken || r.releasedByConnection || takenForExpired
-	takesUsage := func(sem *semaphore) bool { return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 }
+	takesUsage := func(sem *semaphore) bool {
+		return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 || sem.hasChargedAddedRates(r)
+	}
 	return lost && !r.usageReported && slices.ContainsFunc(r.semaphores, takesUsage)
 }
 
@@ -221,15 +224,16 @@ func (s *State) report(semaphores []*semaphore, permits []Permits, cost map[stri
 			report.warn("the attribute %q is missing: all such requests have one share of %s",
 				d.ShareBy, semaphores[i].label())
 		}
-		if permits[i].Requested > 1 && semaphores[i].countsOnlyCost(permits[i].Share) {
+		if permits[i].Requested > 1 && semaphores[i].countsOnlyCost(permits[i].Share, namesRate) {
 			report.warn("a request does not charge permits to a budget; you probably mean cost, see /docs/rates#costs")
 		}
-		if namesRate && !d.HasBudgets() {
-			report.warn("rate is ignored: an operator has defined %s without a budget", semaphores[i].label())
-		} else if namesRate && !semaphores[i].definedByCallers() && !slices.Contains(semaphores[i].costs(), rateBudget) {
-			report.warn("rate is ignored: an operator's definition wins, and %s", knownCosts(semaphores))
+		if namesRate && d.ObserveOnly && !SetsRate(d) {
+			report.warn("rate is ignored: %s only observes", semaphores[i].label())
 		}
 		addBalance(&report, s.now, &semaphores[i].budgets)
+		if namesRate && semaphores[i].added != nil {
+			addBalance(&report, s.now, &semaphores[i].added.balance)
+		}
 		addBalance(&report, s.now, s.shareBalance(semaphores[i], permits[i].Share))
 	}
 	return report.orNil()
@@ -241,6 +245,11 @@ func (s *State) waiterReport(r *request) *Report {
 	if r.waiter.rate != nil && r.semaphores[0].rateHistory.overlaps() {
 		report = cmp.Or(report, &Report{})
 		report.warn(overlapWarning)
+	}
+	if sem := r.lockWithoutLimit(); sem != nil {
+		report = cmp.Or(report, &Report{})
+		report.warn("limit is ignored: the definition of %s has none, and a request for several semaphores adds none "+
+			"beside one that has a limit; set it in the definition, or leave it out", sem.label())
 	}
 	return report
 }

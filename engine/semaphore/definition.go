@@ -77,7 +77,7 @@ func (s *State) Put(
 	if created && sem.budgets.FullAt() <= s.now { // The budgets from the template are full, so the new ones begin full.
 		sem.budgets = budget.Balance{OnChange: sem.budgets.OnChange}
 	}
-	sem.rateHistory = nil
+	named := sem.named()
 	if !sem.declared {
 		sem.declared = true
 		sem.undeclared = false
@@ -90,7 +90,7 @@ func (s *State) Put(
 	}
 	sem.rev++
 	sem.changedAt, sem.changedBy = at, by
-	s.redefine(sem, d)
+	s.redefineByOperator(sem, d, named)
 	s.Expire(now)
 	return s.describeInDetail(sem), created, nil
 }
@@ -101,7 +101,10 @@ func (s *State) Put(
 //
 // Regrouping takes all waiters out of the queue, rebuilds the shares, and queues the waiters again. That is needed if
 // ShareBy changes, or if the first common budget comes or the last one goes, since budgets affect the order of shares.
-func (s *State) redefine(sem *semaphore, d Definition) {
+func (s *State) redefine(sem *semaphore, d Definition) { s.redefineWith(sem, d, sem.added) }
+
+// redefineWith is redefine with new additions, which may be nil. The waiters whose bonds change are queued again.
+func (s *State) redefineWith(sem *semaphore, d Definition, added *additions) {
 	old := sem.def
 	hasCommonBudgets := len(d.LimitsOrNone().Budgets) > 0
 	reorderShares := sem.shares != nil && sem.shares.hasCommonBudgets() != hasCommonBudgets
@@ -109,11 +112,14 @@ func (s *State) redefine(sem *semaphore, d Definition) {
 	var present, placeKept []entry
 	if regroup {
 		present, placeKept = sem.queue.present.Items(), sem.queue.placeKept.Items()
-		for _, e := range slices.Concat(present, placeKept) {
-			s.dequeue(e.r)
-		}
+	} else {
+		present, placeKept = sem.rebound(sem.queue.present, added), sem.rebound(sem.queue.placeKept, added)
+	}
+	for _, e := range slices.Concat(present, placeKept) {
+		s.dequeue(e.r)
 	}
 	sem.def = d
+	s.setAdditions(sem, added)
 	sem.ownCosts = nil
 	sem.editedInBatch = s.Batch() + 1
 	sem.observed = s.observationCounter(sem.observed, d.ObserveOnly && sem.template == "")
@@ -187,6 +193,7 @@ func (s *State) rejectHopeless(sem *semaphore, r *request) bool {
 	err := cmp.Or(
 		sem.checkServable(r.permits(sem), len(r.semaphores) > 1),
 		sem.checkAffordable(r.permits(sem).Share, r.waiter.cost, false /* allFree */),
+		sem.checkBound(r),
 	)
 	if err != nil {
 		s.reject(r, err)
@@ -207,9 +214,12 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 	if err := (Condition{IfRev: c.IfRev}).check("semaphore", name, sem.rev); err != nil || !added {
 		return err
 	}
-	hasState := func() bool { return sem.busy() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil }
+	hasState := func() bool {
+		return sem.busy() || sem.hasAddedRates() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil
+	}
 	if sem.declared && !breaking && hasState() && s.templates.match(name) != nil {
 		sem.declared = false
+		sem.undeclared = true // Until applyTemplates, the declaration must not pass for what requests have named.
 		s.indexException(sem)
 		sem.generation = -1 // This makes applyTemplates treat the semaphore as out of date.
 		sem.created = s.created.Charge(sem.creator, 1)

@@ -84,15 +84,34 @@ func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	if sem.orphaned && a.Rate == nil {
 		return false // Callers with different limits rely on a deleted template to serve them until the name is idle.
 	}
+	if sem.contradictsAdditions(a) {
+		return false
+	}
 	busy := sem.busy() || s.waitersMayReturn(sem)
-	raisesLimit := a.ownDefinition().Limit > sem.def.Limit
+	raisesLimit := sem.adoptedBy(a).Limit > sem.def.Limit
 	removesRate := a.Rate == nil && sem.def.HasBudgets()
 	if (busy && (raisesLimit || removesRate)) || (removesRate && sem.budgets.FullAt() > s.now) {
 		return false
 	}
 	user := a.Holder.Principal
-	countsAlready := user == sem.creator && sem.def.HasBudgets() // The user gets no further name with a rate.
+	countsAlready := user == sem.creator && (sem.def.HasBudgets() || sem.hasAddedRates()) // The user gets no further name with a rate.
 	return countsAlready || s.admitRate(a) == nil
+}
+
+// contradictsAdditions reports whether an adoption by a would change what requests have added to sem, or its owner.
+func (sem *semaphore) contradictsAdditions(a *Acquire) bool {
+	otherLimit := sem.hasAddedLimit() && a.Limit != 0 && a.Limit != sem.added.Limit
+	otherRates := sem.hasAddedRates() && a.Rate != nil && !sem.hasRatesOf(a)
+	return otherLimit || otherRates || !sem.ownsRates(&a.Holder)
+}
+
+// adoptedBy returns the definition that sem has after an adoption by a. It keeps what requests have added.
+func (sem *semaphore) adoptedBy(a *Acquire) Definition {
+	n := sem.named()
+	if a.Rate != nil {
+		n.Rates = a.rates()
+	}
+	return withRates(Definition{Limit: cmp.Or(a.Limit, n.Limit)}, n.Rates)
 }
 
 // offerToWaiters lets the last waiter that names a rate adopt sem, which has just become ownerless. Without that, a
@@ -103,7 +122,7 @@ func (s *State) offerToWaiters(sem *semaphore) {
 		return
 	}
 	if a := last.naming(); s.mayAdopt(sem, a) {
-		s.adopt(sem, a.ownDefinition(), &a.Holder)
+		s.adopt(sem, sem.adoptedBy(a), &a.Holder)
 	}
 }
 
@@ -152,8 +171,8 @@ func (s *State) adopt(sem *semaphore, d Definition, by *Holder) {
 	sem.memory = s.memory.Charge(sem.creator, 0) // redefine sets the amount.
 	s.disown(sem)
 	sem.changedAt, sem.changedBy = time.Time{}, ""
-	sem.budgets.Inherit(inheritedBuckets(&sem.budgets, d.LimitsOrNone().Budgets))
-	s.redefine(sem, d)
+	sem.budgets.Inherit(inheritedBuckets(sem.rateBalance(), d.LimitsOrNone().Budgets))
+	s.redefineWith(sem, d, nil /* added */)
 }
 
 // disown begins a revision in which sem has neither a declaration nor a template, and counts against its creator's

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -11,7 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/definition"
 )
 
-// The examples of adoption are in testdata/adoption. This file has its model test.
+// The examples are in testdata/adoption and testdata/additions. This file has the model of who defines a name.
 
 // definer says where a semaphore has its definition from.
 type definer string
@@ -49,11 +50,21 @@ type adoptionModel struct {
 	// hasExtra says that def has one of extraSettings.
 	hasExtra bool
 	// creator may change the rate while callers define db.
-	creator     Holder
+	creator Holder
+	// added is what requests have added to an operator's definition.
+	added Named
+	// limitNamedAt and rateNamedAt are when a request last named what added has.
+	limitNamedAt, rateNamedAt time.Duration
+	// rateOf has the one rate that each user names. TestSimulationOfAlternatingRates has users that change theirs.
+	rateOf map[Holder]Budget
+	// overridden has the requests that arrived while an operator had set the limit, or the rate.
+	overridden struct{ limit, rate map[string]bool }
+	// promised has a bucket for each rate, which only the requests pay that name it. An operator's change fills them.
+	promised    map[Budget]*modelBucket
 	hasTemplate bool
 	usedAt      time.Duration
 
-	leases  []*Lease
+	leases  []grantedRequest
 	waiters []Acquire // in the order of their arrival
 	// waitersAreAway says that a new leader has yet to hear from some waiters.
 	waitersAreAway bool
@@ -64,13 +75,15 @@ type adoptionModel struct {
 func TestSimulationOfAdoption(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		m := &adoptionModel{workload: newWorkload(t), random: random, definer: absent, seen: map[string]int{}}
+		m.rateOf, m.promised = map[Holder]Budget{}, map[Budget]*modelBucket{}
+		m.overridden.limit, m.overridden.rate = map[string]bool{}, map[string]bool{}
 		steps := []func(){
 			m.ask, m.ask, m.ask, m.ask, m.releaseOne, m.releaseOne, m.cancelOne, m.drain, m.wait,
-			m.declare, m.undeclare, m.undeclare, m.toggleTemplate, m.changeLeader,
+			m.declare, m.undeclare, m.undeclare, m.toggleTemplate, m.changeLeader, m.dropNamed,
 		}
 		// About one seed in 50 needs more than stepsMin steps to reach every outcome.
 		const stepsMin, stepsMax = 1500, 15_000
-		outcomes := []string{"adopted by a request", "adopted by a waiter", "kept", "refused"}
+		outcomes := []string{"adopted by a request", "adopted by a waiter", "kept", "refused", "limit added", "rate added"}
 		isUnseen := func(outcome string) bool { return m.seen[outcome] == 0 }
 		for step := 0; step < stepsMin || slices.ContainsFunc(outcomes, isUnseen); step++ {
 			if step == stepsMax {
@@ -102,8 +115,8 @@ func (m *adoptionModel) drawRate() Budget {
 func (m *adoptionModel) drawDefinition() (d Definition, hasExtra bool) {
 	d = Definition{Limit: 1 + m.random.IntN(3), Limits: &Limits{Budgets: map[string]Budget{}}}
 	d.Description = pick(m.random, "", "slowed down")
+	d.Limit = pick(m.random, d.Limit, d.Limit, LimitMax)
 	if m.random.oneIn(2) {
-		d.Limit = pick(m.random, d.Limit, LimitMax)
 		d.Limits.Budgets[rateBudget] = m.drawRate()
 	}
 	hasExtra = m.random.oneIn(4)
@@ -113,9 +126,89 @@ func (m *adoptionModel) drawDefinition() (d Definition, hasExtra bool) {
 	return d.WithDefaults(), hasExtra
 }
 
+func (m *adoptionModel) operatorSetsLimit() bool {
+	return m.definer != absent && m.definer != byCallers && m.def.Limit != LimitMax
+}
+
+func (m *adoptionModel) operatorSetsRate() bool {
+	return m.definer != absent && m.definer != byCallers && m.def.LimitsOrNone().Budgets[rateBudget].Per > 0
+}
+
+// defineByOperator applies a new definition, which overrides only what it sets.
+func (m *adoptionModel) defineByOperator(by definer, d Definition, hasExtra bool) {
+	if m.definer == byCallers {
+		m.added = Named{Limit: m.def.Limit % LimitMax}
+		m.limitNamedAt = m.now
+		if b, ok := m.def.LimitsOrNone().Budgets[rateBudget]; ok {
+			m.addRate(Acquire{Rate: &b, Holder: m.creator})
+		}
+	}
+	m.definer, m.def, m.hasExtra = by, d, hasExtra
+	m.keepNamed(m.operatorSetsLimit(), m.operatorSetsRate())
+}
+
+// keepNamed drops the added limit, the added rate or both. What neither the operator nor added has then is taken from
+// the last waiter.
+func (m *adoptionModel) keepNamed(dropsLimit, dropsRate bool) {
+	if dropsLimit {
+		m.added.Limit = 0
+	}
+	if dropsRate {
+		m.added = Named{Limit: m.added.Limit}
+		clear(m.promised)
+	}
+	for _, a := range slices.Backward(m.waiters) {
+		if a.Limit != 0 && m.added.Limit == 0 && !m.operatorSetsLimit() {
+			m.added.Limit, m.limitNamedAt = a.Limit, m.now
+		}
+		if a.Rate != nil && m.added.Rates == nil && !m.operatorSetsRate() {
+			m.addRate(a)
+		}
+	}
+}
+
+func (m *adoptionModel) addRate(a Acquire) {
+	m.added.Rates = []Budget{*a.Rate}
+	m.added.Owner, m.added.OwnerRealm = a.Holder.Principal, a.Holder.Realm
+	m.rateNamedAt = m.now
+}
+
+func (m *adoptionModel) dropNamed() {
+	if m.added.Limit == 0 && m.added.Rates == nil || !m.random.oneIn(3) {
+		return
+	}
+	limit, rate := m.random.oneIn(2), m.random.oneIn(2)
+	m.keepNamed(limit, rate)
+	if _, err := m.state.DropNamed(m.now, "db", limit, rate); err != nil {
+		m.Fatal(err)
+	}
+}
+
+// add applies a to an operator's definition, and returns the error that a must get.
+func (m *adoptionModel) add(a Acquire) *Error {
+	addsLimit, addsRate := a.Limit != 0 && !m.operatorSetsLimit(), a.Rate != nil && !m.operatorSetsRate()
+	otherLimit := addsLimit && m.added.Limit != 0 && m.added.Limit != a.Limit
+	otherRate := addsRate && m.added.Rates != nil && m.added.Rates[0] != *a.Rate && a.Arrival == 0
+	switch {
+	case otherLimit || otherRate:
+		return ErrLimitMismatch
+	case m.definer == orphaned && m.def.Paused:
+		return nil // The request is refused, and adds nothing.
+	}
+	if addsLimit {
+		m.seen["limit added"]++
+		m.added.Limit, m.limitNamedAt = a.Limit, m.now
+	}
+	if addsRate && m.added.Rates == nil {
+		m.seen["rate added"]++
+		m.addRate(a)
+	}
+	return nil
+}
+
 func (m *adoptionModel) declare() {
-	m.def, m.hasExtra = m.drawDefinition()
-	m.definer = byOperator
+	d, hasExtra := m.drawDefinition()
+	m.defineByOperator(byOperator, d, hasExtra)
 	if _, _, err := m.state.Put(m.now, time.Unix(1, 0), "db", m.def, Condition{}, "operator"); err != nil {
 		m.Fatal(err)
 	}
@@ -153,7 +246,7 @@ func (m *adoptionModel) toggleTemplate() {
 		m.hasTemplate = true
 		d, hasExtra := m.drawDefinition()
 		if m.definer != byOperator {
-			m.definer, m.def, m.hasExtra = byTemplate, d, hasExtra
+			m.defineByOperator(byTemplate, d, hasExtra)
 		}
 		_, _, err = m.state.PutTemplate(m.now, time.Unix(1, 0), "d*", d, Condition{}, "operator")
 	}
@@ -173,11 +266,14 @@ func (m *adoptionModel) offerToLastWaiter() {
 
 // offer lets a adopt the ownerless db, if the manual allows that.
 func (m *adoptionModel) offer(a Acquire, how string) {
-	rate, hasRate := m.rateOfDB()
-	raisesLimit := cmp.Or(a.Limit, LimitMax) > m.def.Limit
-	removesRate := hasRate && a.Rate == nil
+	rate, _ := m.rateOfDB()
+	raisesLimit := cmp.Or(a.Limit, m.added.Limit, LimitMax) > m.def.Limit
+	removesRate := m.def.HasBudgets() && a.Rate == nil
+	isOwner := a.Holder.Principal == m.added.Owner && a.Holder.Realm == m.added.OwnerRealm
+	losesAddedLimit := m.added.Limit != 0 && a.Limit != 0 && a.Limit != m.added.Limit
+	losesAddedRate := m.added.Rates != nil && !isOwner
 	switch {
-	case m.hasExtra, a.Rate == nil && (a.Limit == 0 || m.definer == orphaned):
+	case m.hasExtra, a.Rate == nil && (a.Limit == 0 || m.definer == orphaned), losesAddedLimit, losesAddedRate:
 	case m.busy() && (raisesLimit || removesRate), removesRate && rate.Balance < rate.Budget.Burst:
 		m.seen["kept"]++
 	default:
@@ -187,12 +283,15 @@ func (m *adoptionModel) offer(a Acquire, how string) {
 }
 
 func (m *adoptionModel) defineBy(a Acquire) {
-	d := Definition{Limit: a.Limit}
+	d := Definition{Limit: cmp.Or(a.Limit, m.added.Limit)}
+	if m.added.Rates != nil {
+		a.Rate = &m.added.Rates[0]
+	}
 	if a.Rate != nil {
 		d.Limits = &Limits{Budgets: map[string]Budget{rateBudget: *a.Rate}}
 	}
 	m.definer, m.def, m.hasExtra = byCallers, d.WithDefaults(), false
-	m.creator = a.Holder
+	m.creator, m.added = a.Holder, Named{}
 }
 
 // revise applies a to a name that its callers define, and returns the error that a must get.
@@ -217,7 +316,8 @@ func (m *adoptionModel) ask() {
 		Holder: Holder{Principal: pick(m.random, "anna", "anna", "bob"), Realm: pick(m.random, "", "shop")},
 	}
 	if m.random.oneIn(2) {
-		a.Rate = new(m.drawRate())
+		m.rateOf[a.Holder] = cmp.Or(m.rateOf[a.Holder], m.drawRate())
+		a.Rate = new(m.rateOf[a.Holder])
 	}
 	m.run(1) // Each request has an arrival of its own.
 	m.compare()
@@ -237,6 +337,9 @@ func (m *adoptionModel) send(a Acquire) {
 		want = m.revise(a)
 	case m.definer == undeclared || m.definer == orphaned:
 		m.offer(a, "adopted by a request")
+	}
+	if want == nil && m.definer != byCallers {
+		want = m.add(a)
 	}
 	before, hadRate := m.rateOfDB()
 	m.callers[a.ID] = func(e Event) { m.judge(a, e, want) }
@@ -262,17 +365,38 @@ func (m *adoptionModel) judge(a Acquire, e Event, want *Error) {
 		m.waiters = slices.Delete(m.waiters, i, i+1)
 	}
 	if e.Granted != nil {
-		m.leases = append(m.leases, e.Granted)
 		m.usedAt = m.now
-		if len(m.leases) > m.def.Limit {
-			m.Fatalf("got %d holders, want at most %d", len(m.leases), m.def.Limit)
-		}
+		m.judgeGrant(a, e.Granted)
+	}
+}
+
+// judgeGrant checks the invariant: no request is granted beyond the limit or the rate that it named, unless an operator
+// has set that very thing. An operator's setting also covers the waiters that had arrived by the time that it went.
+func (m *adoptionModel) judgeGrant(a Acquire, l *Lease) {
+	m.leases = append(m.leases, grantedRequest{l, a})
+	if len(m.leases) > m.def.Limit {
+		m.Fatalf("got %d holders, want at most %d", len(m.leases), m.def.Limit)
+	}
+	withLimit := slices.DeleteFunc(slices.Clone(m.leases), func(l grantedRequest) bool { return l.request.Limit == 0 })
+	isExempt := m.operatorSetsLimit() || (m.overridden.limit[a.ID] && m.definer == byCallers)
+	if a.Limit != 0 && !isExempt && len(withLimit) > a.Limit {
+		m.Fatalf("%+v was granted, and %d holders have named a limit", a, len(withLimit))
+	}
+	if a.Rate == nil || m.operatorSetsRate() || m.overridden.rate[a.ID] {
+		return
+	}
+	b := cmp.Or(m.promised[*a.Rate], new(fullBucket(*a.Rate, m.now)))
+	m.promised[*a.Rate] = b
+	b.refill(m.now)
+	b.tokens--
+	if b.tokens < -tokenTolerance {
+		m.Fatalf("%+v was granted, and overdraws its rate %+v", a, b)
 	}
 }
 
 func (m *adoptionModel) releaseOne() {
 	if len(m.leases) > 0 {
-		m.release(m.leases[0], Usage{})
+		m.release(m.leases[0].Lease, Usage{})
 		m.leases = m.leases[1:]
 	}
 }
@@ -319,7 +443,16 @@ func (m *adoptionModel) changeLeader() {
 func (m *adoptionModel) compare() {
 	m.Helper()
 	m.run(0)
+	for _, a := range m.waiters {
+		m.overridden.limit[a.ID] = m.overridden.limit[a.ID] || m.operatorSetsLimit()
+		m.overridden.rate[a.ID] = m.overridden.rate[a.ID] || m.operatorSetsRate()
+	}
 	got, err := m.state.Semaphore(m.now, "db")
+	if m.definer == orphaned && m.added.Rates != nil && !m.busy() && (err != nil || got.ChangedAt.IsZero()) {
+		owner := Holder{Principal: m.added.Owner, Realm: m.added.OwnerRealm}
+		m.defineBy(Acquire{Holder: owner})
+	}
+	m.compareAdded(cmp.Or(got.Status.Named, &Named{}))
 	if err != nil {
 		isEarly := m.definer == undeclared && m.now < m.usedAt+time.Hour
 		if m.definer == byOperator || m.definer == byTemplate || isEarly || len(m.leases)+len(m.waiters) > 0 {
@@ -336,6 +469,28 @@ func (m *adoptionModel) compare() {
 	got.Definition.Pause = Pause{}
 	if !definition.Equal(got.Definition, &m.def) {
 		m.Fatalf("got %+v %+v, want %+v %+v from %s", got.Definition, got.Definition.Limits, m.def, m.def.Limits, m.definer)
+	}
+}
+
+// compareAdded fails unless the additions are as the model has them, or were rightly forgotten.
+func (m *adoptionModel) compareAdded(got *Named) {
+	m.Helper()
+	var limitInUse, rateInUse bool
+	for _, a := range m.waiters {
+		limitInUse, rateInUse = limitInUse || a.Limit != 0, rateInUse || a.Rate != nil
+	}
+	for _, l := range m.leases {
+		limitInUse = limitInUse || l.request.Limit != 0
+	}
+	isIdleOrphan := m.definer == orphaned && !m.busy() // It is forgotten immediately.
+	if got.Limit == 0 && !limitInUse && (m.now >= m.limitNamedAt+time.Hour || isIdleOrphan) {
+		m.added.Limit = 0
+	}
+	if got.Rates == nil && !rateInUse && m.now >= m.rateNamedAt+time.Minute {
+		m.added = Named{Limit: m.added.Limit} // If the bucket was not full, judgeGrant finds out.
+	}
+	if !reflect.DeepEqual(*got, m.added) {
+		m.Fatalf("got the additions %+v, want %+v beside %+v from %s", *got, m.added, m.def, m.definer)
 	}
 }
 

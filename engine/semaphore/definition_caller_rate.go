@@ -36,8 +36,12 @@ func (sem *semaphore) hasOnlyCallersRate() bool {
 	return sem.hasCallersRate() && sem.def.Limit == LimitMax
 }
 
-// hasRatesOf reports whether a names exactly the rates that requests have given sem. a must name a rate.
+// hasRatesOf reports whether a names exactly the rates that requests have given sem.
 func (sem *semaphore) hasRatesOf(a *Acquire) bool {
+	if sem.hasAddedRates() {
+		rates := sem.added.Rates
+		return a.Rate != nil && sameRate(rates[0], *a.Rate) && sameRates(rates[1:], a.LongerRates)
+	}
 	budgets := sem.def.LimitsOrNone().Budgets
 	if !sem.definedByCallers() || len(budgets) != a.rateCount() {
 		return false
@@ -52,7 +56,18 @@ func (sem *semaphore) hasRatesOf(a *Acquire) bool {
 
 // ownsRates reports whether a user may add, replace and refill the rates that requests give sem.
 func (sem *semaphore) ownsRates(by *Holder) bool {
-	return by.Principal == sem.creator && by.Realm == sem.creatorRealm
+	if sem.hasAddedRates() {
+		return by.Principal == sem.added.Owner && by.Realm == sem.added.OwnerRealm
+	}
+	return !sem.definedByCallers() || (by.Principal == sem.creator && by.Realm == sem.creatorRealm)
+}
+
+// rateBalance returns the balance that has the rates which requests have given sem, if there are any.
+func (sem *semaphore) rateBalance() *budget.Balance {
+	if sem.hasAddedRates() {
+		return &sem.added.balance
+	}
+	return &sem.budgets
 }
 
 // planRates returns the rates that requests have given sem after a, and their history. Each is nil if it stays as it
@@ -102,6 +117,7 @@ func (s *State) noteRates(a *Acquire) {
 func (s *State) setRateHistory(sem *semaphore, history rateHistory) {
 	if history != nil {
 		sem.rateHistory = history
+		sem.memory.Resize(s.footprint(sem))
 		s.setAlarm(&sem.alarm, history.nextExpiry())
 	}
 }
@@ -225,20 +241,26 @@ func (s *State) applyRevision(sem *semaphore, d Definition) {
 		sem.rev++
 	}
 	sem.budgets.Inherit(inheritedBuckets(&sem.budgets, d.LimitsOrNone().Budgets))
-	s.redefineForRequests(sem, d)
+	s.redefineForRequests(sem, d, nil /* added */)
 }
 
 // setRates replaces the rates that requests have given sem.
 func (s *State) setRates(sem *semaphore, rates []Budget) {
-	s.applyRevision(sem, withRates(sem.def, rates))
+	if sem.definedByCallers() {
+		s.applyRevision(sem, withRates(sem.def, rates))
+		return
+	}
+	n := sem.added.Named
+	n.Rates = rates
+	s.redefineForRequests(sem, sem.def, s.newAdditions(sem, &sem.def, n, sem.addedBalance()))
 }
 
-// redefineForRequests is redefine for a change that any request may cause.
-func (s *State) redefineForRequests(sem *semaphore, d Definition) {
+// redefineForRequests is redefineWith for a change that any request may cause.
+func (s *State) redefineForRequests(sem *semaphore, d Definition, added *additions) {
 	if sem.queue.len() > itemsPerSlice {
 		sem.queue.rateKeptUntil = s.now + replacementPause
 	}
-	s.redefine(sem, d)
+	s.redefineWith(sem, d, added)
 }
 
 // declarationAdvice returns the command that makes sem, which has a rate from callers, also count these costs. It

@@ -86,7 +86,10 @@ type rateModel struct {
 func TestSimulationOfAlternatingRates(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		m := &rateModel{workload: newWorkload(t), random: random, waiters: map[string]Acquire{}, seen: map[string]int{}}
-		// TEMPLATE
+		m.underTemplate = random.oneIn(2)
+		if m.underTemplate {
+			m.define("a*", Definition{Limit: 1000})
+		}
 		rate := func(amount int64, per time.Duration, burst int64) Budget {
 			return Budget{Amount: amount, Per: per, Burst: burst}
 		}

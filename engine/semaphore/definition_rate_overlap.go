@@ -166,7 +166,8 @@ func (s *State) expireRateHistory(sem *semaphore) {
 	}
 	if s.now >= h.neededUntil() && !h.overlaps() {
 		sem.rateHistory = nil
-		return
+	} else {
+		s.setAlarm(&sem.alarm, h.nextExpiry())
 	}
-	s.setAlarm(&sem.alarm, h.nextExpiry())
+	sem.memory.Resize(s.footprint(sem))
 }

@@ -72,6 +72,9 @@ func awaitLateUsage(r *request) {
 		if r.awaitsUsage && sem.def.HasBudgets() {
 			sem.usageAwaitedUntil = max(sem.usageAwaitedUntil, r.endedAt+EndedKept)
 		}
+		if r.awaitsUsage && sem.hasChargedAddedRates(r) {
+			sem.added.ratesUsedAt = max(sem.added.ratesUsedAt, r.endedAt)
+		}
 	}
 }
 

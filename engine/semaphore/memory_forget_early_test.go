@@ -22,7 +22,8 @@ func newWorkloadWithRoomFor(t *testing.T, names int) *workload {
 func auditRoom(s *State, semaphores []*semaphore) error {
 	var names, bytes int
 	for _, sem := range semaphores {
-		if (sem.undeclared || sem.definedByCallers()) && sem.def.HasBudgets() {
+		hasOwnRate := (sem.undeclared || sem.definedByCallers()) && sem.def.HasBudgets()
+		if hasOwnRate || (sem.hasAddedRates() && !sem.declared) {
 			names++
 			bytes += s.footprint(sem)
 		}

@@ -53,6 +53,11 @@ func (s *State) dropIfUnused(sem *semaphore) {
 	switch {
 	case sem.orphaned && s.waitersMayReturn(sem):
 		s.setAlarm(&sem.alarm, s.loadedAt+ReturnMax)
+	case sem.orphaned && !sem.mustStayLoaded() && sem.hasAddedRates(): // Their callers get the name, with the balance.
+		owner := &Acquire{Holder: Holder{Principal: sem.added.Owner, Realm: sem.added.OwnerRealm}}
+		s.dropShareBalances(sem)
+		s.adopt(sem, sem.adoptedBy(owner), &owner.Holder)
+	case sem.hasAddedRates(): // The ledger could not keep them. expireAdditions sets the alarm for their end.
 	case sem.orphaned && !sem.mustStayLoaded():
 		s.dropShareBalances(sem)
 		s.drop(sem)
@@ -84,20 +89,25 @@ func (s *State) unload(sem *semaphore) {
 // The bytes of any semaphore move to the quota that its current definition calls for.
 func (s *State) countCreated(sem *semaphore) {
 	names, memory := s.quotasOf(sem)
-	if sem.template != "" && !sem.mustStayLoaded() {
+	if sem.isEvictable() {
 		names = &s.idle
 	}
 	overload.Move(&sem.created, names)
 	overload.Move(&sem.memory, memory)
 }
 
-// quotasOf returns the quotas that count sem and its bytes. A name with a rate counts in the room for rates, unless a
-// declaration or a template defines it.
+// quotasOf returns the quotas that count sem and its bytes. A name with a rate counts in the room for rates, unless it
+// is declared, or has the rate from a template.
 func (s *State) quotasOf(sem *semaphore) (names, memory *Quota) {
-	if !sem.declared && sem.template == "" && sem.def.HasBudgets() {
+	if !sem.declared && (sem.hasAddedRates() || (sem.template == "" && sem.def.HasBudgets())) {
 		return &s.rateNames, &s.rateMemory
 	}
 	return &s.created, &s.memory
+}
+
+// isEvictable reports whether sem is idle, and its template and its balances could make it again.
+func (sem *semaphore) isEvictable() bool {
+	return sem.template != "" && !sem.mustStayLoaded() && !sem.hasAddedRates()
 }
 
 // evictedBefore is the order of templates.evictable.
@@ -110,7 +120,7 @@ func evictedBefore(a, b *semaphore) bool {
 func (s *State) offerForEviction(sem *semaphore) {
 	s.countCreated(sem)
 	s.listIdle(sem)
-	if sem.template == "" || sem.mustStayLoaded() {
+	if !sem.isEvictable() {
 		return
 	}
 	if sem.evictAt == Never {
@@ -132,7 +142,7 @@ func (s *State) evict(spared []*semaphore) bool {
 		if sem == nil {
 			return false
 		}
-		if sem.template != "" && !sem.mustStayLoaded() {
+		if sem.isEvictable() {
 			s.unload(sem)
 			return true
 		}

@@ -23,7 +23,7 @@ const (
 	// wantBytes is added for each semaphore of a request.
 	wantBytes = 200
 	// waiterBytes is added for a poller between its calls, which keeps its waiter but no call.
-	waiterBytes = 300
+	waiterBytes = 384
 	// callBytes is added while a server waits for the grant, or renews the lease.
 	callBytes = 800
 	// handlerBytes replaces callBytes for a call with an HTTP connection of its own.
@@ -32,6 +32,7 @@ const (
 	// entryBytes is the size of an entry of a map or a list, without its text.
 	entryBytes     = 80
 	semaphoreBytes = 1400
+	additionsBytes = 1000
 	topUpKeyBytes  = 250
 )
 
@@ -105,10 +106,17 @@ func definitionFootprint(d *Definition) int {
 // footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the
 // definition does not count, but the semaphore's own token buckets and slots do.
 func (s *State) footprint(sem *semaphore) int {
-	if l := sem.def.LimitsOrNone(); sem.shared != nil {
-		return 2*len(sem.name) + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
+	n := 2 * len(sem.name)
+	if sem.added != nil {
+		n += additionsBytes + 4*entryBytes*len(sem.added.Rates)
 	}
-	return 2*len(sem.name) + definitionFootprint(&sem.def)
+	for _, side := range sem.rateHistory {
+		n += entryBytes * (1 + len(side.rates))
+	}
+	if l := sem.def.LimitsOrNone(); sem.shared != nil {
+		return n + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
+	}
+	return n + definitionFootprint(&sem.def)
 }
 
 // LimitMemory limits the estimated bytes of waiters, leases and semaphores. 0 means no limit. New ones that do not fit

@@ -37,7 +37,7 @@ func bundleName(head *request) string {
 			common = append(common, sem.name)
 		}
 	}
-	return subqueueName(common)
+	return subqueueName(common) + head.bondsSuffix()
 }
 
 func (b *bundle) add(sub *subqueue, head entry) {

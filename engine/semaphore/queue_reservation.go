@@ -35,6 +35,8 @@ import (
 //     its request is promoted, waits for a refill or a backoff, or has lost its turn to a drained budget before.
 //  9. A request reserves nothing while one of its semaphores is paused or has no enabled slot (waitsForOperator).
 //  10. Permits that a request is sure to inherit from the leases in its way need not stay free (permitsToLeave).
+//  11. An added limit and added rates (queue_additions.go) are resources of their own. A request that waits for one
+//     counts as first if it is first among those that it binds, but then reserves only additions.
 //
 // reservationsFor decides what a waiter reserves, and State.reserve applies that.
 //
@@ -68,6 +70,7 @@ const (
 	resourceBudget                           // a budget that is common to all shares
 	resourceShareBudget                      // a budget of one share
 	resourceSharePermits                     // the room under the cap of one share
+	resourceAddedPermits                     // the permits under an added limit
 )
 
 // reservation keeps a resource for a waiter. It has no amount: room and payableAt look up the waiter's weight or cost.
@@ -82,12 +85,14 @@ type reservation struct {
 	inheritable int
 }
 
-// permitsOf returns a reservation of the permits of sem.
-func permitsOf(sem *semaphore) reservation {
-	return reservation{sem: sem, resource: resource{kind: resourcePermits}}
+// permitsOf returns a reservation of the permits of sem for r.
+func permitsOf(sem *semaphore, r *request) reservation {
+	return reservation{sem: sem, resource: sem.permitsFor(r)}
 }
 
-func (res reservation) isOfPermits() bool { return res.kind == resourcePermits }
+func (res resource) isOfPermits() bool {
+	return res.kind == resourcePermits || res.kind == resourceAddedPermits
+}
 
 // reservationTable says who has reserved the resources of one semaphore. The zero value is empty.
 type reservationTable struct {
@@ -120,7 +125,7 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 		return nil
 	}
 	// The share that has reserved a common resource was next in turn, so the age of r does not matter.
-	common := res.kind == resourcePermits || res.kind == resourceBudget
+	common := res.isOfPermits() || res.kind == resourceBudget
 	if sem.shares != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
@@ -150,14 +155,14 @@ func (r *request) inheritable(sem *semaphore) int {
 	if r.state != stateWaiting || leases == 0 || leases > inheritanceScanMax {
 		return 0
 	}
-	waitsForRelease := awaited.available() < r.permits(awaited).Weight && awaited.def.MinHold == 0
+	waitsForRelease := awaited.availableTo(r) < r.permits(awaited).Weight && awaited.def.MinHold == 0
 	if !waitsForRelease {
 		return 0
 	}
 	fewest := r.permits(sem).Weight
 	awaited.holders.Scan(func(_ int64, holder *request) bool {
 		held := 0
-		if i := slices.Index(holder.semaphores, sem); i >= 0 {
+		if i := slices.Index(holder.semaphores, sem); i >= 0 && !(holder.lease.Permits[i].Uncounted && sem.isLimitedFor(r)) {
 			held = holder.heldOrCooling(i)
 		}
 		fewest = min(fewest, held)
@@ -172,8 +177,8 @@ func (r *request) inheritable(sem *semaphore) int {
 // If r reserves permits already, it keeps them until only the older reservation is in its way. In a chain of held
 // locks, each change at the front would otherwise switch the reservations of all requests behind it.
 func (s *State) mayReservePermits(sem *semaphore, r *request) bool {
-	older := sem.priorReserver(resource{kind: resourcePermits}, r)
-	bothFit := older == nil || older.permits(sem).Weight+r.permits(sem).Weight <= sem.def.EnabledSlots()
+	older := sem.priorReserver(sem.permitsFor(r), r)
+	bothFit := older == nil || older.permits(sem).Weight+r.permits(sem).Weight <= sem.limitFor(r)
 	if bothFit {
 		return true
 	}
@@ -255,12 +260,19 @@ func (s *State) reserve(r *request) {
 // updateReservations makes the first candidate of sem reserve what it needs of its other semaphores, and ends the
 // reservations of the previous first candidate (rule 1).
 func (s *State) updateReservations(sem *semaphore) {
-	r := sem.firstCandidate()
+	s.setReserver(&sem.queue.reserver, sem.firstCandidate())
+	if sem.queue.candidates.bound != nil {
+		s.setReserver(&sem.queue.limitReserver, sem.firstAtAddedLimit())
+	}
+}
+
+// setReserver makes r, which may be nil, the reserver if it wants several semaphores.
+func (s *State) setReserver(reserver **request, r *request) {
 	if r != nil && len(r.semaphores) == 1 {
 		r = nil
 	}
-	if former := sem.queue.reserver; former != r {
-		sem.queue.reserver = r
+	if former := *reserver; former != r {
+		*reserver = r
 		if former != nil {
 			s.reserve(former)
 		}
@@ -274,25 +286,31 @@ func (s *State) updateReservations(sem *semaphore) {
 func (s *State) candidateReservations(r *request) (list []reservation, next time.Duration) {
 	next = Never
 	sem := r.awaitedAsHead()
-	if sem.queue.reserver != r {
+	isFirst := sem.queue.reserver == r
+	if !isFirst && sem.queue.limitReserver != r {
 		return nil, next
 	}
 	due, _ := sem.budgetsReadyAt(r)
 	awaitsRefill := due > s.now // It is known when that wait ends, so a firm reservation holds others up only briefly.
 	firm := awaitsRefill || r.waiter.budgetWasDrained
 	withPermits := due <= max(s.now, r.waiter.permitWait.keepUntil) && s.mayReservePermits(sem, r)
+	if awaitsRefill && !isFirst { // serve sets the alarm for that refill only for the first candidate.
+		next = due
+	}
 	for _, other := range r.semaphores {
 		if other == sem {
 			continue
 		}
-		if withPermits {
-			res := permitsOf(other)
+		if withPermits && (isFirst || other.isLimitedFor(r)) {
+			res := permitsOf(other, r)
 			res.inheritable = r.inheritable(other)
 			list = append(list, res)
 		}
-		var nextOfOther time.Duration
-		list, nextOfOther = other.appendCostReservations(list, s.now, due, firm)
-		next = min(next, nextOfOther)
+		if isFirst {
+			var nextOfOther time.Duration
+			list, nextOfOther = other.appendCostReservations(list, r, s.now, due, firm)
+			next = min(next, nextOfOther)
+		}
 	}
 	return list, next
 }
@@ -326,20 +344,22 @@ func (w *permitWait) end(now time.Duration) {
 }
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
-// due, the time when the request can be served (rule 7). next is when the next budget has to be reserved, or Never.
+// due, the time when r can be served (rule 7). next is when the next budget has to be reserved, or Never.
 func (sem *semaphore) appendCostReservations(
-	list []reservation, now, due time.Duration, firm bool,
+	list []reservation, r *request, now, due time.Duration, firm bool,
 ) (_ []reservation, next time.Duration) {
 	next = Never
 	if due == Never {
 		return list, next
 	}
-	for b := range sem.budgets.Buckets {
-		if from := due - b.RefillTime(); from > now {
-			next = min(next, from)
-		} else {
-			res := resource{kind: resourceBudget, budget: b.Name()}
-			list = append(list, reservation{sem: sem, resource: res, firm: firm})
+	for _, balance := range [...]*budget.Balance{&sem.budgets, sem.addedBalanceOf(r)} {
+		for b := range balance.Buckets {
+			if from := due - b.RefillTime(); from > now {
+				next = min(next, from)
+			} else {
+				res := resource{kind: resourceBudget, budget: b.Name()}
+				list = append(list, reservation{sem: sem, resource: res, firm: firm})
+			}
 		}
 	}
 	return list, next
@@ -361,7 +381,8 @@ func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 	const firm = false
 	reservations = s.shareBudgetReservations(sem, r, firm)
 	recalledSoon := r.waiter.standsAside && sem.quotasReadyAt(r) <= s.now+PlaceKept
-	if sem.firstCandidate() != r && !recalledSoon {
+	isFirst := sem.firstCandidate() == r || recalledSoon
+	if !isFirst && (sem.closedBy(r, 0) == 0 || sem.predecessor(r) != nil || s.shareBlocks(sem, r)) {
 		return reservations
 	}
 	due, _ := sem.budgetsReadyAt(r)
@@ -370,12 +391,15 @@ func (s *State) reservationsAtTimeout(r *request) (reservations []reservation) {
 		withPermits = s.mayReservePermits(sem, r)
 	}
 	for _, wanted := range r.semaphores {
-		reservations, _ = wanted.appendCostReservations(reservations, s.now, due, firm)
+		reservations, _ = wanted.appendCostReservations(reservations, r, s.now, due, firm)
 		if due <= max(s.now, r.waiter.permitWait.keepUntil) && withPermits {
-			reservations = append(reservations, permitsOf(wanted))
+			reservations = append(reservations, permitsOf(wanted, r))
 		}
 	}
-	return slices.DeleteFunc(reservations, func(res reservation) bool { return sem.reservedInEarlierTurn(res, r) })
+	return slices.DeleteFunc(reservations, func(res reservation) bool {
+		mayReserve := isFirst || res.kind == resourceShareBudget || res.isOfAddition()
+		return !mayReserve || sem.reservedInEarlierTurn(res, r)
+	})
 }
 
 // reservedInEarlierTurn reports whether res is common to all shares, and is reserved for a request whose saved turn
@@ -439,9 +463,9 @@ func (s *State) promotedReservations(r *request) (reservations []reservation) {
 		due = max(due, ready)
 	}
 	for _, sem := range r.semaphores {
-		reservations, _ = sem.appendCostReservations(reservations, keptUntil, due, firm)
+		reservations, _ = sem.appendCostReservations(reservations, r, keptUntil, due, firm)
 		if due <= keptUntil {
-			reservations = append(reservations, permitsOf(sem))
+			reservations = append(reservations, permitsOf(sem, r))
 		}
 	}
 	return reservations
@@ -483,7 +507,8 @@ func (s *State) setReservations(r *request, reservations []reservation) {
 		if !res.isOfPermits() || slices.Contains(reservations, res) {
 			continue
 		}
-		if next := res.sem.firstCandidate(); next != nil && r.waiter.before(next.waiter.entry) {
+		isYounger := func(next *request) bool { return next != nil && r.waiter.before(next.waiter.entry) }
+		if isYounger(res.sem.firstCandidate()) || isYounger(res.sem.firstAtAddedLimit()) {
 			s.updateReservations(res.sem)
 		}
 	}

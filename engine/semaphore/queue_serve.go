@@ -78,11 +78,16 @@ func (s *State) serve(sem *semaphore) {
 	for {
 		s.reserveForPromoted(sem) // Any change, and so each grant, may alter what promoted requests must reserve.
 		s.recallAside(sem)
-		if sem.queue.candidates.Len() == 0 {
+		if sem.queue.candidates.isEmpty() {
 			return
 		}
 		s.chooseShareOrder(sem)
+		s.awaitAddedRates(sem)
 		r := sem.firstCandidate()
+		if r == nil { // All candidates wait for what requests have added.
+			s.updateReservations(sem)
+			return
+		}
 		if s.hasLostToken(r) {
 			s.dequeue(r)
 			s.remove(r)
@@ -121,21 +126,25 @@ func (s *State) serve(sem *semaphore) {
 	}
 }
 
-// firstCandidate returns the request whose turn it is at a semaphore, or nil if there is no candidate.
+// firstCandidate returns the request whose turn it is at a semaphore, or nil if there is none. It passes over the
+// candidates that wait for an addition.
 func (sem *semaphore) firstCandidate() *request {
-	candidates := sem.queue.candidates
+	return sem.candidatesInTurn().firstInTheWay(sem, queueEnd, 0 /* own */)
+}
+
+// candidatesInTurn returns the candidates in the order that applies now.
+func (sem *semaphore) candidatesInTurn() *candidateSet {
 	if sem.shares != nil && sem.shares.budgetShort {
-		candidates = sem.shares.byTag
+		return &sem.shares.byTag
 	}
-	first, _ := candidates.Min()
-	return first.r
+	return &sem.queue.candidates
 }
 
 // predecessor returns a request that a semaphore must serve before r, or nil if r is next. It also answers for a new
 // request, which is in no queue yet, so it must agree with the order of firstCandidate.
 func (sem *semaphore) predecessor(r *request) *request {
 	if sem.shares == nil {
-		return firstBefore(sem.queue.candidates, r.waiter.entry)
+		return sem.queue.candidates.firstInTheWay(sem, r.waiter.entry, sem.added.bondsOf(r))
 	}
 	sh := sem.shares.of(r.lease.Permits[0].Share)
 	if first := firstBefore(sh.subqueue.requestSet, r.waiter.entry); first != nil {
@@ -145,11 +154,13 @@ func (sem *semaphore) predecessor(r *request) *request {
 		return nil
 	}
 	e := sem.shares.candidateEntry(sh, r)
-	if !sem.shares.budgetShort {
-		return firstBefore(sem.queue.candidates, outOfTurnFirst(e))
+	if sem.shares.budgetShort {
+		e.rank = sem.shares.startTag(sh)
 	}
-	e.rank = sem.shares.startTag(sh)
-	return firstBefore(sem.shares.byTag, outOfTurnFirst(e))
+	if first := sem.candidatesInTurn().firstInTheWay(sem, outOfTurnFirst(e), sem.added.bondsOf(r)); first != r {
+		return first
+	}
+	return nil // r waits for an addition, and is listed with an earlier tag.
 }
 
 // findBlocker returns the index of a semaphore that cannot serve r now, or -1 if all can. r then waits there, and holds

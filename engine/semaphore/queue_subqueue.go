@@ -52,7 +52,7 @@ func (s *State) subqueueOf(r *request) *subqueue {
 	if shares := r.semaphores[0].shares; shares != nil {
 		return &shares.of(r.lease.Permits[0].Share).subqueue
 	}
-	return s.subqueues[subqueueName(r.lease.semaphoreNames())]
+	return s.subqueues[subqueueName(r.lease.semaphoreNames())+r.bondsSuffix()]
 }
 
 // openSubqueue returns the subqueue for r, and creates it if there is none.
@@ -60,7 +60,7 @@ func (s *State) openSubqueue(r *request) *subqueue {
 	if shares := r.semaphores[0].shares; shares != nil { // A request for a semaphore with shares names no other.
 		return &shares.open(r.lease.Permits[0].Share).subqueue
 	}
-	name := subqueueName(r.lease.semaphoreNames())
+	name := subqueueName(r.lease.semaphoreNames()) + r.bondsSuffix()
 	if s.subqueues[name] == nil {
 		s.subqueues[name] = &subqueue{requestSet: newRequestSet(), name: name}
 	}
@@ -137,10 +137,10 @@ func (s *State) setCandidate(c *candidate, head entry) {
 		return
 	}
 	if old.sem != nil {
-		old.sem.queue.candidates.Delete(old.head)
+		old.sem.queue.candidates.remove(old.head)
 	}
 	if c.sem != nil {
-		c.sem.queue.candidates.Set(head)
+		c.sem.queue.candidates.add(head, c.sem.added.bondsOf(head.r))
 	}
 	for _, sem := range []*semaphore{old.sem, c.sem} {
 		if sem != nil {

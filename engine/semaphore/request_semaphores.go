@@ -35,6 +35,11 @@ func (s *State) wantedSemaphores(a *Acquire) ([]*semaphore, *Error) {
 		if err := sem.checkAllFree(a); err != nil {
 			return nil, err
 		}
+		if sem.mayAdd(a) {
+			if err := s.checkAdditions(sem, a, i); err != nil {
+				return nil, err
+			}
+		}
 		found[i] = sem
 	}
 	if err := s.makeRoomForSemaphores(a, made, found); err != nil {
@@ -61,26 +66,30 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 	case sem.definedByCallers():
 		return s.revised(sem, a)
 	case s.mayAdopt(sem, a):
-		return s.newSemaphore(name, a.ownDefinition()), nil
+		return s.newSemaphore(name, sem.adoptedBy(a)), nil
 	}
 	return sem, nil
 }
 
 // limitMismatch returns an error if the call names a limit that differs from the one with which an earlier request
-// created sem. The definition of an operator or a template wins without an error.
+// created sem. A limit that an operator has set wins without an error.
 func (sem *semaphore) limitMismatch(a *Acquire) *Error {
 	limit := sem.def.Limit
 	if a.Limit == 0 || a.Limit == limit || !sem.definedByCallers() {
 		return nil
 	}
+	return limitMismatchError(sem, limit, a.Limit)
+}
+
+func limitMismatchError(sem *semaphore, limit, named int) *Error {
 	return &Error{
 		Kind:      ErrLimitMismatch.Kind,
 		Semaphore: sem.name,
 		Limit:     limit,
-		Yours:     a.Limit,
+		Yours:     named,
 		Detail: fmt.Sprintf("%s has the limit %d, you said %d; all callers must name the same limit; "+
 			"to change it, an operator must resize the semaphore, "+
-			"as /docs/semaphores#a-new-limit-in-your-code explains; see `permitd get NAME`", sem.name, limit, a.Limit),
+			"as /docs/semaphores#a-new-limit-in-your-code explains; see `permitd get NAME`", sem.name, limit, named),
 	}
 }
 

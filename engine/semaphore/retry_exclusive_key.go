@@ -66,7 +66,8 @@ func (s *State) mustStartAnew(r *request, a *Acquire) bool {
 		return false
 	}
 	return r.pausedOrDisabled() || slices.ContainsFunc(r.semaphores, func(sem *semaphore) bool {
-		return sem.def.HasBudgets() || sem.budgets.BackoffUntil() > s.now || sem.def.Policy.Name != ""
+		hasBudgets := sem.def.HasBudgets() || (a.Rate != nil && sem.takesRates())
+		return hasBudgets || sem.budgets.BackoffUntil() > s.now || sem.def.Policy.Name != ""
 	})
 }
 

@@ -178,6 +178,7 @@ type schedule struct {
 	candidates   []string // These are the IDs of the waiters that compete for the next grant, in order.
 	reservations []reservationOfWaiter
 	alarm        time.Duration
+	hasMisplaced bool
 }
 
 // reservationOfWaiter is a reservation with the ID of its waiter.
@@ -191,10 +192,17 @@ func scheduleOf(sem *semaphore) schedule {
 	if sem.alarm.set {
 		result.alarm = sem.alarm.at
 	}
-	sem.queue.candidates.Scan(func(e entry) bool {
-		result.candidates = append(result.candidates, e.r.id)
-		return true
-	})
+	sets := []requestSet{sem.queue.candidates.requestSet}
+	if bound := sem.queue.candidates.bound; bound != nil {
+		sets = append(sets, bound[:]...)
+	}
+	for b, set := range sets {
+		for _, e := range set.Items() { // A candidate in the set of other bonds than its own would be passed wrongly.
+			isMisplaced := sem.added.bondsOf(e.r) != bonds(b)
+			result.candidates = append(result.candidates, e.r.id)
+			result.hasMisplaced = result.hasMisplaced || isMisplaced
+		}
+	}
 	for r := range sem.queue.allWaiters {
 		for _, res := range r.waiter.reservations {
 			result.reservations = append(result.reservations, reservationOfWaiter{r.id, res})
@@ -215,7 +223,7 @@ func (q *queue) allWaiters(yield func(*request) bool) {
 // covers reports whether a schedule is as good as a fresh one. An alarm may fire too early.
 func (old schedule) covers(fresh schedule) bool {
 	return slices.Equal(old.candidates, fresh.candidates) && slices.Equal(old.reservations, fresh.reservations) &&
-		old.alarm <= fresh.alarm
+		old.alarm <= fresh.alarm && !old.hasMisplaced
 }
 
 // markAllRecords has the next Take write the records of semaphores, leases and balances.

@@ -48,6 +48,9 @@ func (record *semaphoreRecord) check() error {
 	if slices.Contains(record.Promotions, nil) {
 		return errors.New("an empty promotion")
 	}
+	if n := record.Named; n != nil && slices.ContainsFunc(n.Rates, func(b Budget) bool { return !budget.IsPlainRate(b) }) {
+		return errors.New("an invalid added rate")
+	}
 	return nil
 }
 
@@ -241,7 +244,11 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 	sem.creatorRealm = record.CreatorRealm
 	sem.template = record.Template
 	sem.pool = slots.NewPool()
+	if record.Named != nil {
+		sem.added = s.newAdditions(sem, &d, *record.Named, &noBalance)
+	}
 	s.add(sem)
+	s.setAdditions(sem, sem.added)
 	sem.written = true
 	sem.handover.waitedLately = record.WaitedLately
 	sem.pool.Names = record.SlotNames
@@ -259,6 +266,9 @@ func (s *State) restoreUsage(name, value string) error {
 		return unknownSemaphore(name)
 	}
 	sem.budgets.Restore(record.Record)
+	if sem.hasAddedRates() {
+		sem.added.balance.Restore(budget.Record{Buckets: record.Buckets}) // A backoff belongs to the operator's budgets.
+	}
 	sem.dataLossUnix = record.Lost
 	sem.unpaidFence = record.Unpaid
 	if record.Waiters.Count > 0 {
@@ -447,6 +457,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 			Share:     p.Share,
 			Note:      p.Note,
 			Unpaid:    p.Unpaid,
+			Uncounted: p.Uncounted,
 		})
 		if len(p.Cooling) > 0 {
 			if r.cooling == nil {
@@ -471,6 +482,7 @@ func (s *State) restorePermits(r *request) {
 			r.cool(i, r.cooling[i])
 		}
 		if n := r.heldOrCooling(i); n > 0 {
+			sem.noteUncounted(p, n)
 			s.addSharePermits(sem, r, n)
 			sem.holders.Set(l.Fence, r)
 			s.leases.Set(l.Fence, r)

@@ -64,6 +64,9 @@ type semaphoreRecord struct {
 	Promotions []*promotion `json:"j,omitempty"`
 	// Undeclared is set, in place of ChangedAt and ChangedBy, while the semaphore is undeclared.
 	Undeclared *undeclaredRecord `json:"ud,omitempty"`
+	// Named is what requests have added to Definition. The usageRecord has the buckets of its rates. A leader of
+	// release 0.22 ignores and erases both, and the next request adds its own again.
+	Named *Named `json:"na,omitempty"`
 }
 
 // undeclaredRecord says when a semaphore was undeclared, and by whom.
@@ -151,6 +154,8 @@ type permitsRecord struct {
 	Note  PolicyNote `json:"p,omitzero"`
 
 	Unpaid map[string]int64 `json:"u,omitempty"`
+	// Uncounted is missing in the records of release 0.22, whose permits therefore count against an added limit.
+	Uncounted bool `json:"x,omitempty"`
 }
 
 // changes collects the dirty records for the next State.Take.
@@ -211,7 +216,7 @@ func (s *State) markSemaphoreDirty(sem *semaphore) {
 
 // hasUsage reports whether sem needs a usageRecord.
 func (s *State) hasUsage(sem *semaphore) bool {
-	return sem.def.Limits != nil || s.longWaiters(sem).Count > 0
+	return sem.def.Limits != nil || sem.hasAddedRates() || s.longWaiters(sem).Count > 0
 }
 
 func (s *State) markUsageDirty(sem *semaphore) {
@@ -240,7 +245,7 @@ func (s *State) records() []Change {
 		value := ""
 		if current, _ := s.semaphores.Get(sem.name); current == sem && s.hasUsage(sem) {
 			value = s.encoder.Encode(usageRecord{
-				Record:  sem.budgets.Record(),
+				Record:  sem.budgets.Record().With(sem.addedBalance()),
 				Idle:    sem.pool.Idle,
 				Lost:    sem.dataLossUnix,
 				Unpaid:  sem.unpaidFence,
@@ -283,6 +288,7 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 		Creator:      sem.creator,
 		CreatorRealm: sem.creatorRealm,
 		Promotions:   sem.promotions,
+		Named:        sem.addedOrNil(),
 	}
 	if sem.undeclared {
 		record.Undeclared = &undeclaredRecord{At: sem.changedAt, By: sem.changedBy}
@@ -381,6 +387,7 @@ func (record *leaseRecord) set(r *request) {
 			Share:     p.Share,
 			Note:      p.Note,
 			Unpaid:    p.Unpaid,
+			Uncounted: p.Uncounted,
 		}
 		if r.cooling != nil {
 			stored.Cooling = r.cooling[i]

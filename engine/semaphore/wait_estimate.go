@@ -72,7 +72,7 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 		weight = float64(own.total.weight) / float64(own.Len())
 	}
 	need := float64(ahead)*weight + float64(p.Weight)
-	m := waitModel{permits: float64(sem.def.EnabledSlots()), held: sem.holdTimes, holders: &sem.holders}
+	m := waitModel{permits: float64(sem.limitFor(r)), held: sem.holdTimes, holders: &sem.holders}
 	if sem.shares == nil {
 		return m.estimate(s.now, need, weight)
 	}
@@ -90,7 +90,7 @@ func (s *State) estimate(sem *semaphore, r *request, ahead int) Estimate {
 	}
 	if sh.permits == 0 && ahead == 0 && allotted < weight && !sem.shares.budgetShort {
 		// There are more shares than permits, so r waits for one grant to each share whose turn comes earlier.
-		earlier := countBefore(sem.queue.candidates, sem.shares.candidateEntry(sh, r))
+		earlier := countBefore(sem.queue.candidates.requestSet, sem.shares.candidateEntry(sh, r))
 		return m.estimate(s.now, need+float64(earlier)*weight, weight)
 	}
 	// The share works through its backlog with the permits allotted to it. If those suffice for a request, r waits for

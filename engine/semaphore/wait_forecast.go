@@ -83,6 +83,8 @@ type rateLimit struct {
 	sem *semaphore
 	// perShare says that this is the budget or the cap of one share, so other shares take nothing of it.
 	perShare bool
+	// bond is the addition that this limit is, or 0. Only the requests that it binds take anything of it.
+	bond bonds
 	// bucket is zero if the units are permits.
 	bucket budget.Bucket
 
@@ -103,6 +105,9 @@ func (s *State) rateLimits(r *request) (list []rateLimit) {
 		for b := range sem.budgets.Buckets {
 			list = append(list, rateLimit{sem: sem, bucket: b})
 		}
+		for b := range sem.addedBalanceOf(r).Buckets {
+			list = append(list, rateLimit{sem: sem, bond: addedRates, bucket: b})
+		}
 		for b := range s.shareBalance(sem, share).Buckets {
 			list = append(list, rateLimit{sem: sem, perShare: true, bucket: b})
 		}
@@ -111,8 +116,9 @@ func (s *State) rateLimits(r *request) (list []rateLimit) {
 		}
 		list = append(list, rateLimit{
 			sem:     sem,
-			limit:   sem.def.EnabledSlots(),
-			free:    sem.available(),
+			bond:    sem.added.bondsOf(r) & addedLimit,
+			limit:   sem.limitFor(r),
+			free:    sem.availableTo(r),
 			holders: &sem.holders,
 		})
 		if shareCap := sem.def.CapOf(share); shareCap > 0 {
@@ -128,8 +134,14 @@ func (s *State) rateLimits(r *request) (list []rateLimit) {
 	return list
 }
 
+// binds reports whether the waiter r takes any units.
+func (rl *rateLimit) binds(r *request) bool { return rl.sem.added.bondsOf(r)&rl.bond == rl.bond }
+
 // need returns how many tokens or permits r takes.
 func (rl *rateLimit) need(r *request) float64 {
+	if !rl.binds(r) {
+		return 0
+	}
 	if rl.isTokens() {
 		return float64(rl.bucket.Cost(r.waiter.cost))
 	}
@@ -143,6 +155,9 @@ func (rl *rateLimit) needOfFirst(sub *subqueue, n float64) float64 {
 		return 0
 	}
 	head, _ := sub.Min()
+	if !rl.binds(head.r) {
+		return 0
+	}
 	first := rl.need(head.r)
 	all := float64(sub.total.weight)
 	if rl.isTokens() {
@@ -208,7 +223,7 @@ func (s *State) forecastGrantTime(r *request) time.Duration {
 		due = max(due, rl.availableAt(s.now, rl.needOfFirst(own, ahead)+rl.need(r)))
 	}
 	for _, sem := range r.semaphores {
-		if len(sem.def.LimitsOrNone().Budgets) == 0 && sem.def.MinHold == 0 {
+		if len(sem.def.LimitsOrNone().Budgets) == 0 && sem.def.MinHold == 0 && !sem.hasAddedRates() {
 			continue
 		}
 		competitors := s.competitors(sem, r, own)
@@ -330,7 +345,8 @@ func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale f
 		c.first = max(c.first, other.budgets.BackoffUntil(), s.forecastRecall(other, head.r))
 		p := head.r.permits(other)
 		capped := other.shareRoom(p.Share) < p.Weight
-		fullElsewhere := !slices.Contains(r.semaphores, other) && other.available() < p.Weight
+		fullElsewhere := other.availableTo(head.r) < p.Weight &&
+			(!slices.Contains(r.semaphores, other) || (other.isLimitedFor(head.r) && !other.isLimitedFor(r)))
 		waitsForHolders := (capped || fullElsewhere) && other.cooling == 0 && !other.observeOnlyFor(head.r)
 		if other.pausedOrDisabled() || waitsForHolders { // Time alone does not end such a wait.
 			c.first = Never
@@ -338,7 +354,7 @@ func (s *State) newCompetitor(sem *semaphore, sub *subqueue, r *request, scale f
 	}
 	c.readyAtFirst = c.requests
 	for _, rl := range s.rateLimits(head.r) {
-		separateLimit := rl.perShare || !slices.Contains(r.semaphores, rl.sem)
+		separateLimit := rl.perShare || !slices.Contains(r.semaphores, rl.sem) || !rl.binds(r)
 		if separateLimit {
 			all := rl.needOfFirst(sub, c.requests)
 			c.first = max(c.first, rl.availableAt(s.now, rl.need(head.r)))

@@ -20,11 +20,12 @@ type HeldBy struct {
 
 // heldBy returns the held lease with the lowest fence: of the semaphore if o says that it is full, or of the share
 // (tenant) if o says that the share is at its cap. It returns nil for other causes, or if no lease is held.
+// At an added limit, it passes over up to ageScanMax leases that do not count against that limit.
 // The holders are sorted by fence already, and a second index by age would cost every grant and release.
 //
 // An ended lease stays among the holders until its MinHold is over, so thousands of those may come first. An ended
 // lease is never held again, and new leases get higher fences. So each search begins where the last one stopped.
-func (s *State) heldBy(sem *semaphore, o Obstacle) (oldest *HeldBy) {
+func (s *State) heldBy(sem *semaphore, refused *request, o Obstacle) (oldest *HeldBy) {
 	if o.Cause != CausePermits && o.Cause != CauseShare {
 		return nil
 	}
@@ -33,10 +34,17 @@ func (s *State) heldBy(sem *semaphore, o Obstacle) (oldest *HeldBy) {
 		sh := sem.shares.of(o.Share)
 		holders, endedBelow = &sh.holders, &sh.endedBelow
 	}
+	skipsUncounted, skipped := o.Cause == CausePermits && sem.isLimitedFor(refused), 0
 	holders.Ascend(*endedBelow, func(fence int64, r *request) bool {
-		*endedBelow = fence
-		if r.state != stateHeld {
+		if skipped == 0 {
+			*endedBelow = fence
+		}
+		if r.state != stateHeld && skipped == 0 {
 			return true
+		}
+		if r.state != stateHeld || (skipsUncounted && r.permits(sem).Uncounted) {
+			skipped++
+			return skipped < ageScanMax
 		}
 		l := r.lease
 		oldest = &HeldBy{

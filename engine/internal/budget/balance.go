@@ -99,6 +99,9 @@ func (b *Balance) Inherit(buckets map[string]Bucket) {
 	}
 }
 
+// Join adds copies of the buckets of other, whose names must differ from those of b. Call Ledger.Define next.
+func (b *Balance) Join(other *Balance) { b.buckets = slices.Concat(b.buckets, other.buckets) }
+
 // applyRules redefines a balance of the ledger, unless it already has the budgets in rules.
 func (b *Balance) applyRules(rules Rules) {
 	differs := func(bkt bucket) bool { return bkt.rule.Budget != rules.Budgets[bkt.Name] }
@@ -138,6 +141,9 @@ func (b *Balance) Buckets(yield func(Bucket) bool) {
 		}
 	}
 }
+
+// Now returns the time on the host's clock. Ledger.Define must have been called.
+func (b *Balance) Now() time.Duration { return b.ledger.host.Now() }
 
 // BackoffUntil returns the end of the latest backoff. Before it, rates do not refill and the caller must grant nothing.
 func (b *Balance) BackoffUntil() time.Duration { return b.backoffUntil }
@@ -286,6 +292,15 @@ func (b *Balance) Record() Record {
 		return Record{b.prepaid.buckets, b.backoffUntil}
 	}
 	return Record{b.buckets, b.backoffUntil}
+}
+
+// With returns the record with the buckets of another balance too, whose names must differ. Balance.Restore takes only
+// the buckets that the balance has.
+func (r Record) With(other *Balance) Record {
+	if len(other.buckets) > 0 {
+		r.Buckets = slices.Concat(r.Buckets, other.Record().Buckets)
+	}
+	return r
 }
 
 // Restore takes over a record that was stored under the same rules. It does not count as a change.

@@ -36,6 +36,14 @@ func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 	return d, err
 }
 
+// RemovedBy reports whether the body of a valid PATCH removes the limit, and whether it removes the rate.
+func RemovedBy(patch []byte) (limit, rate bool) {
+	var fields, budgets map[string]jsontext.Value
+	_ = json.Unmarshal(patch, &fields, jsontext.AllowDuplicateNames(true))
+	_ = json.Unmarshal(fields["budgets"], &budgets, jsontext.AllowDuplicateNames(true)) // It may be missing.
+	return fields["limit"].Kind() == 'n', fields["budgets"].Kind() == 'n' || budgets["requests"].Kind() == 'n'
+}
+
 // completeShareBudgets keeps a PATCH of one budget of a tenant from changing the tenant's other budgets.
 //
 // A tenant's entry replaces the whole entry "*". Say "*" has a daily and a monthly quota, and a patch raises the daily

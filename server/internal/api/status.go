@@ -68,11 +68,11 @@ type SemaphoreStatus struct {
 	// Set if the semaphore has kept a limit or a rate from a declaration or a template, and its waiters name another.
 	Unadopted *Unadopted `json:"unadopted,omitempty"`
 	LimitsStatus
-} //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`.
+} //	@Description	The present state of a semaphore. Its limit is always `in_use` + `available` + `cooling` + `disabled` - `over_committed`, except that `available` and `over_committed` refer to `named.limit` if that is set.
 
 // SemaphoreOf converts a semaphore. The result has nothing that a token for that semaphore may not see.
 func SemaphoreOf(s *engine.Semaphore) Semaphore {
-	st := &s.Status
+	st := &s.InForce().Status
 	return Semaphore{
 		Name:       s.Name,
 		Rev:        s.Rev,

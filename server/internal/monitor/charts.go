@@ -149,7 +149,7 @@ func (m *Monitor) SamplesOf(s *engine.Semaphore) []Sample {
 // measuresOf returns the present state of s, without what has happened since the last sample.
 func measuresOf(s *engine.Semaphore) Measures {
 	return Measures{
-		Limit:      int32(s.Definition.Limit),
+		Limit:      int32(s.InForce().Definition.Limit),
 		InUse:      int32(s.Status.InUse),
 		Waiting:    int32(s.Status.Waiting),
 		OldestWait: s.Status.OldestWait,

@@ -147,7 +147,9 @@ func (op *Handlers) ShowOverview(w http.ResponseWriter, r *http.Request, who *au
 // function is good for only one scan of the semaphores.
 func (op *Handlers) sortScore(order string) (func(*engine.Semaphore) float64, error) {
 	by, descending := strings.CutPrefix(cmp.Or(order, "name"), "-")
-	use := func(v *engine.Semaphore) float64 { return float64(v.Status.InUse) / float64(v.Definition.Limit) }
+	use := func(v *engine.Semaphore) float64 {
+		return float64(v.Status.InUse) / float64(v.InForce().Definition.Limit)
+	}
 	var value func(*engine.Semaphore) float64
 	switch by {
 	case "name":

@@ -78,7 +78,7 @@ func (r *reader) semaphore(name string) *engine.Semaphore {
 		return nil
 	}
 	sem.Status.Detail = cmp.Or(sem.Status.Detail, &semaphore.Detail{})
-	return &sem
+	return sem.InForce()
 }
 
 // leases yields the held leases of a semaphore, or of all with "", the oldest first.

@@ -1,0 +1,264 @@
+package semaphore
+
+import (
+	"math"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// What requests add to an operator's definition (definition_named.go) binds only the requests that name such a thing.
+// The others do not pay it, do not count against it, and do not wait behind those that wait for it.
+//
+// Say the template r* has only a rate. a holds report with the limit 1, and b waits with the same limit. c names no
+// limit. It passes b, and its permit is Uncounted, so b is granted when a releases.
+//
+// Requests that wait for the same addition keep their order. So do the requests of one share (tenant), because they
+// have one subqueue. Once no addition holds a request back, it waits in its old place like any other.
+
+// bonds is the set of the additions that bind a request.
+type bonds uint8
+
+const (
+	addedLimit bonds = 1 << iota
+	addedRates
+)
+
+// bondsOf returns the additions that bind the waiter r. added may be nil. The limit of a request for several semaphores
+// may be meant for another of them, so only an equal limit binds such a request.
+func (added *additions) bondsOf(r *request) (b bonds) {
+	if added == nil {
+		return 0
+	}
+	if limit := r.waiter.limit; added.Limit != 0 && isLimit(limit) && (len(r.semaphores) == 1 || limit == added.Limit) {
+		b |= addedLimit
+	}
+	if added.Rates != nil && r.waiter.rate != nil {
+		b |= addedRates
+	}
+	return b
+}
+
+// isLimitedFor reports whether an added limit of sem binds the waiter r.
+func (sem *semaphore) isLimitedFor(r *request) bool {
+	return sem.added != nil && sem.added.bondsOf(r)&addedLimit != 0
+}
+
+// addedBalanceOf returns the balance of the added rates that the waiter r pays, which may have no budgets.
+func (sem *semaphore) addedBalanceOf(r *request) *budget.Balance {
+	if r.waiter.rate == nil {
+		return &noBalance
+	}
+	return sem.addedBalance()
+}
+
+// limitFor returns how many permits the limit that binds the waiter r allows. Its own limit differs from the added one
+// only if it began to wait while an operator's limit applied.
+func (sem *semaphore) limitFor(r *request) int {
+	if sem.isLimitedFor(r) {
+		return min(sem.added.Limit, r.waiter.limit)
+	}
+	return sem.def.EnabledSlots()
+}
+
+// counted returns how many held or cooling permits count against an added limit.
+func (sem *semaphore) counted() int { return sem.inUse + sem.cooling - sem.uncounted }
+
+// availableTo is available under the limit that binds the waiter r.
+func (sem *semaphore) availableTo(r *request) int {
+	if sem.isLimitedFor(r) {
+		return max(0, min(sem.available(), sem.limitFor(r)-sem.counted()))
+	}
+	return sem.available()
+}
+
+// permitsFor returns the permits for which the waiter r competes with others, as a resource that can be reserved.
+func (sem *semaphore) permitsFor(r *request) resource {
+	if sem.isLimitedFor(r) {
+		return resource{kind: resourceAddedPermits}
+	}
+	return resource{kind: resourcePermits}
+}
+
+// leavesUncounted returns Permits.Uncounted for the waiter r. Before anybody has added a limit, every request that
+// names one counts.
+func (sem *semaphore) leavesUncounted(r *request) bool {
+	if sem.hasAddedLimit() {
+		return !sem.isLimitedFor(r)
+	}
+	return !isLimit(r.waiter.limit) && sem.takesLimit()
+}
+
+// noteUncounted records that the permits p take n more slots of sem. n is negative when slots get free.
+func (sem *semaphore) noteUncounted(p *Permits, n int) {
+	if p.Uncounted {
+		sem.uncounted += n
+	}
+}
+
+// addedRatesReadyAt returns when the added rates can pay the waiter r, which may be in the past.
+func (sem *semaphore) addedRatesReadyAt(r *request) (time.Duration, budget.Bucket) {
+	return sem.payableAt(r, sem.addedBalanceOf(r), resource{kind: resourceBudget})
+}
+
+// closedBy returns the additions that the candidate r keeps from the requests behind it, while it waits for one of
+// them. It returns 0 if r waits for none. closed are those that earlier candidates keep from r.
+//
+// A request that waits for the limit leaves the rates to others, since it cannot know when it is due. One that waits
+// for the rates keeps the limit too, or it could find each of the two taken in turn.
+func (sem *semaphore) closedBy(r *request, closed bonds) bonds {
+	own := sem.added.bondsOf(r)
+	if own&addedLimit != 0 && (closed&addedLimit != 0 || sem.unreserved(r) < r.permits(sem).Weight) {
+		return addedLimit
+	}
+	if own&addedRates != 0 {
+		if ready, _ := sem.addedRatesReadyAt(r); closed&addedRates != 0 || ready > sem.added.balance.Now() {
+			return own
+		}
+	}
+	return 0
+}
+
+// candidateSet has the candidates of a semaphore, by their bonds. If the first candidate with some bonds is passed
+// over, so are all others with these bonds. So a search looks at no more than four, however many tenants wait.
+type candidateSet struct {
+	// requestSet has the candidates that no addition binds.
+	requestSet
+	// bound has the others, at the index of their bonds less 1. It is nil until there is one.
+	bound *[addedLimit | addedRates]requestSet
+}
+
+func newCandidateSet() candidateSet { return candidateSet{requestSet: newRequestSet()} }
+
+func (cs *candidateSet) add(e entry, b bonds) {
+	if b == 0 {
+		cs.Set(e)
+		return
+	}
+	if cs.bound == nil {
+		cs.bound = &[...]requestSet{newRequestSet(), newRequestSet(), newRequestSet()}
+	}
+	cs.bound[b-1].Set(e)
+}
+
+func (cs *candidateSet) remove(e entry) {
+	cs.Delete(e)
+	if cs.bound != nil {
+		for _, set := range cs.bound {
+			set.Delete(e)
+		}
+	}
+}
+
+func (cs *candidateSet) isEmpty() bool {
+	return cs.Len() == 0 && (cs.bound == nil || len(cs.heads(nil)) == 0)
+}
+
+// heads appends the first candidate for each set of bonds to list, in their order. cs.bound must not be nil.
+func (cs *candidateSet) heads(list []entry) []entry {
+	for _, set := range [...]requestSet{cs.requestSet, cs.bound[0], cs.bound[1], cs.bound[2]} {
+		if head, ok := set.Min(); ok {
+			at := slices.IndexFunc(list, head.before)
+			if at < 0 {
+				at = len(list)
+			}
+			list = slices.Insert(list, at, head)
+		}
+	}
+	return list
+}
+
+// queueEnd comes behind every entry of a candidateSet.
+var queueEnd = entry{rank: math.Inf(1)}
+
+// firstInTheWay returns the first candidate of sem before end that a request with the bonds own may not pass, or nil.
+func (cs *candidateSet) firstInTheWay(sem *semaphore, end entry, own bonds) *request {
+	if cs.bound == nil {
+		return firstBefore(cs.requestSet, end)
+	}
+	var closed bonds
+	for _, head := range cs.heads(make([]entry, 0, 4)) {
+		if !head.before(end) {
+			break
+		}
+		closes := sem.closedBy(head.r, closed)
+		if closes == 0 || closes&own != 0 {
+			return head.r
+		}
+		closed |= closes
+	}
+	return nil
+}
+
+// firstAtAddedLimit returns the first candidate that the added limit binds, if that limit holds it back; or else nil.
+func (sem *semaphore) firstAtAddedLimit() *request {
+	if cs := sem.candidatesInTurn(); cs.bound != nil {
+		for _, head := range cs.heads(make([]entry, 0, 4)) {
+			if sem.isLimitedFor(head.r) {
+				if sem.closedBy(head.r, 0) == addedLimit {
+					return head.r
+				}
+				break
+			}
+		}
+	}
+	return nil
+}
+
+// awaitAddedRates sets the alarm for the candidates that wait for the added rates, because serve passes them over.
+func (s *State) awaitAddedRates(sem *semaphore) {
+	if cs := sem.candidatesInTurn(); cs.bound != nil {
+		for _, head := range cs.heads(make([]entry, 0, 4)) {
+			if ready, _ := sem.addedRatesReadyAt(head.r); ready > s.now {
+				s.setAlarm(&sem.alarm, ready)
+			}
+		}
+	}
+}
+
+// bondsSuffix returns the end of the name of the subqueue and of the bundle of r. It keeps apart waiters whose bonds
+// differ at any of their semaphores.
+func (r *request) bondsSuffix() string {
+	for _, sem := range r.semaphores {
+		if b := sem.added.bondsOf(r); b != 0 {
+			return "\x01" + strconv.Itoa(int(b)) + "\x01" + strconv.Itoa(r.waiter.limit)
+		}
+	}
+	return ""
+}
+
+// rebound returns the waiters of set whose bonds at sem change with the additions next.
+func (sem *semaphore) rebound(set requestSet, next *additions) (list []entry) {
+	old := sem.added
+	if old == next || (old != nil && next != nil && old.Limit == next.Limit && (old.Rates == nil) == (next.Rates == nil)) {
+		return nil
+	}
+	set.Scan(func(e entry) bool {
+		if old.bondsOf(e.r) != next.bondsOf(e.r) {
+			list = append(list, e)
+		}
+		return true
+	})
+	return list
+}
+
+// checkBound returns why the additions of sem can never serve the waiter r, or nil if they can.
+func (sem *semaphore) checkBound(r *request) *Error {
+	if sem.isLimitedFor(r) {
+		if err := sem.checkUnderLimit(sem.limitFor(r), r.permits(sem)); err != nil {
+			return err
+		}
+	}
+	if sem.added.bondsOf(r)&addedRates != 0 {
+		return sem.checkAddedCost(sem.added.budgets, r.waiter.cost)
+	}
+	return nil
+}
+
+// isOfAddition reports whether res reserves an added limit or an added rate.
+func (res reservation) isOfAddition() bool {
+	isAddedRate := res.kind == resourceBudget && res.sem.hasAddedRates() && res.sem.added.budgets[res.budget] != Budget{}
+	return res.kind == resourceAddedPermits || isAddedRate
+}
