@@ -69,6 +69,9 @@ func (s *State) servePending() {
 		s.pending = s.pending[:last]
 		s.serve(sem)
 		sem.pending = false
+		// A changed reservation can give another semaphore a new first candidate, and so end a reservation here. sem is
+		// then served again.
+		s.updateReservations(sem)
 	}
 }
 
@@ -85,7 +88,6 @@ func (s *State) serve(sem *semaphore) {
 		s.awaitAddedRates(sem)
 		r := sem.firstCandidate()
 		if r == nil { // All candidates wait for what requests have added.
-			s.updateReservations(sem)
 			return
 		}
 		if s.hasLostToken(r) {
@@ -121,7 +123,6 @@ func (s *State) serve(sem *semaphore) {
 			s.setAlarm(&sem.alarm, ready)
 		}
 		sem.shares.noteWait(r, ready-s.now, short)
-		s.updateReservations(sem)
 		return
 	}
 }
