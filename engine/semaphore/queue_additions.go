@@ -152,13 +152,25 @@ func (cs *candidateSet) remove(e entry) {
 	}
 }
 
-func (cs *candidateSet) isEmpty() bool {
-	return cs.Len() == 0 && (cs.bound == nil || len(cs.heads(nil)) == 0)
+// count returns the number of all candidates. Len has only those that no addition binds.
+func (cs *candidateSet) count() int {
+	if cs.bound == nil {
+		return cs.Len()
+	}
+	return cs.Len() + cs.bound[0].Len() + cs.bound[1].Len() + cs.bound[2].Len()
 }
 
-// heads appends the first candidate for each set of bonds to list, in their order. cs.bound must not be nil.
+// sets returns the candidates for each set of bonds that has occurred, at the index of those bonds.
+func (cs *candidateSet) sets() []requestSet {
+	if cs.bound == nil {
+		return []requestSet{cs.requestSet}
+	}
+	return []requestSet{cs.requestSet, cs.bound[0], cs.bound[1], cs.bound[2]}
+}
+
+// heads appends the first candidate for each set of bonds to list, in their order.
 func (cs *candidateSet) heads(list []entry) []entry {
-	for _, set := range [...]requestSet{cs.requestSet, cs.bound[0], cs.bound[1], cs.bound[2]} {
+	for _, set := range cs.sets() {
 		if head, ok := set.Min(); ok {
 			at := slices.IndexFunc(list, head.before)
 			if at < 0 {

@@ -81,7 +81,7 @@ func (s *State) serve(sem *semaphore) {
 	for {
 		s.reserveForPromoted(sem) // Any change, and so each grant, may alter what promoted requests must reserve.
 		s.recallAside(sem)
-		if sem.queue.candidates.isEmpty() {
+		if sem.queue.candidates.count() == 0 {
 			return
 		}
 		s.chooseShareOrder(sem)

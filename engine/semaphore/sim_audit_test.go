@@ -192,11 +192,7 @@ func scheduleOf(sem *semaphore) schedule {
 	if sem.alarm.set {
 		result.alarm = sem.alarm.at
 	}
-	sets := []requestSet{sem.queue.candidates.requestSet}
-	if bound := sem.queue.candidates.bound; bound != nil {
-		sets = append(sets, bound[:]...)
-	}
-	for b, set := range sets {
+	for b, set := range sem.queue.candidates.sets() {
 		for _, e := range set.Items() { // A candidate in the set of other bonds than its own would be passed wrongly.
 			isMisplaced := sem.added.bondsOf(e.r) != bonds(b)
 			result.candidates = append(result.candidates, e.r.id)
