@@ -351,17 +351,18 @@ func TestTheCreatorsRealmIsStoredAsCr(t *testing.T) {
 }
 
 // Each pair of calls is a request and its repetition. An operator has defined both names without a budget.
-func TestOnlyACallThatNamesARateIsWarnedThatItIsIgnored(t *testing.T) {
-	for amount, wantWarning := range map[int64]bool{0: false, 5: true} {
+func TestOnlyACallThatNamesARateIsToldOfAnAddedOne(t *testing.T) {
+	for amount, wantBudget := range map[int64]bool{0: false, 5: true} {
 		w := newWorkload(t)
 		w.define("db", Definition{Limit: 1})
-		w.define("paced", Definition{Limit: 1, MinHold: time.Second}) // Any consume of db would get another warning.
+		w.define("paced", Definition{Limit: 1, MinHold: time.Second})
 		expect := func(what string, report *Report) {
 			t.Helper()
-			if got := report != nil && len(report.Warnings) > 0; got != wantWarning {
-				t.Errorf("%s with the amount %d: got %+v, want a warning: %t", what, amount, report, wantWarning)
+			if got := report != nil && len(report.Budgets) > 0; got != wantBudget {
+				t.Errorf("%s with the amount %d: got %+v, want a budget: %t", what, amount, report, wantBudget)
 			}
 		}
+		w.consumeAt("db", "anna", 5) // This adds the rate, whatever the following calls name.
 		withKey := func(key string) func(*Acquire) { return func(a *Acquire) { a.Key = key } }
 		for range 2 {
 			expect("a consume", w.consumeAt("paced", "anna", amount, withKey("a")).Granted.Report)

@@ -78,7 +78,7 @@ func TestAUserWithoutRoomForRatesAdoptsNoLockWithARate(t *testing.T) {
 	w.mustDeclare("db", Definition{Limit: 1})
 	w.mustUndeclare("db")
 
-	w.expectKind("a request with a rate", w.consumeAt("db", "anna", 5, withLimit), nil)
+	w.expectKind("a request with a rate", w.consumeAt("db", "anna", 5, withLimit), ErrTooMany)
 
 	if limits := w.mustFind("db").def.Limits; limits != nil {
 		t.Errorf("got the budgets %+v, want none", limits.Budgets)
