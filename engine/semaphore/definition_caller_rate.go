@@ -268,7 +268,10 @@ func (s *State) redefineForRequests(sem *semaphore, d Definition, added *additio
 // the name exists, and permitd edit fails once the name is forgotten.
 func (sem *semaphore) declarationAdvice(names []string, cost map[string]int64) string {
 	rate := sem.def.Limits.Budgets[rateBudget]
-	args := []string{"--rate", shellword.Quote(ratesText(RatesOf(&sem.def)))}
+	args := []string{"--rate", ratesText(RatesOf(&sem.def))}
+	if len(sem.def.Limits.Budgets) > 1 {
+		args[1] = shellword.Quote(args[1]) // A shell would split the list at its semicolons.
+	}
 	if sem.def.Limit < LimitMax {
 		args = append(args, "--limit", strconv.Itoa(sem.def.Limit))
 	}

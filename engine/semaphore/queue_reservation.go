@@ -120,6 +120,9 @@ func (t *reservationTable) remove(res resource, r *request) {
 // priorReserver returns the other request that has reserved res ahead of r, or nil if there is none. r must leave
 // enough of res for that request (rules 3 and 4).
 func (sem *semaphore) priorReserver(res resource, r *request) *request {
+	if len(sem.queue.reservations.byResource) == 0 { // This spares the usual request a call of the map's lookup.
+		return nil
+	}
 	reservers := sem.queue.reservations.byResource[res]
 	if reservers == nil || sem.observeOnlyFor(r) {
 		return nil

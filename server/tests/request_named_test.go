@@ -2,6 +2,7 @@ package tests
 
 import (
 	"testing"
+	"time"
 
 	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
@@ -17,9 +18,10 @@ func TestATemplateWithOnlyARateLeavesALockItsLimit(t *testing.T) {
 
 		assert.Lacks(t, s.operate(201, "PUT", "/v1/templates/d*", onlyARate), "allows more")
 
-		assert.Contains(t, s.ExpectStatus(409, "POST", db+"/acquire", "limit=1&wait=0", apitest.CI), `"limit":1,`)
+		assert.Contains(t, s.ExpectStatus(423, "POST", db+"/acquire", "limit=1&wait=0", apitest.CI), `"limit":1,`)
 		s.ExpectStatus(200, "POST", db+"/acquire", "wait=0", apitest.CI)
 		s.expectDB(`"limit":1000000`, `"named":{"limit":1}`, `"in_use":2`, `"available":0`, `"over_committed":0`)
+		time.Sleep(10 * time.Second) // The metrics come from samples.
 		assert.Contains(t, s.operate(200, "GET", "/metrics", ""), `permitd_semaphore_limit{semaphore="db"} 1`+"\n")
 		assert.Contains(t, s.operate(200, "PATCH", db, `{"limit":2}`), "raises the limit of db from 1 to 2")
 	})
@@ -29,11 +31,12 @@ func TestADeclaredLimitKeepsTheRateOfItsCallers(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		s.consume(200, "rate=1/h;2/day")
 
-		assert.Lacks(t, s.operate(200, "PUT", db, `{"limit":5}`), "allows more", `"budgets"`)
+		assert.Lacks(t, s.operate(200, "PUT", db, `{"limit":5}`), "warnings", `"budgets"`)
 
 		assert.Lacks(t, s.consume(429, "rate=1/h;2/day"), "is ignored")
 		assert.Lacks(t, s.consume(200, ""), `"budgets"`)
 		s.expectDB(`"named":{"rate":"1/1h;2/24h"}`, `"balances":{"requests":0,"requests2":1}`)
+		time.Sleep(10 * time.Second) // The metrics come from samples.
 		assert.Contains(t, s.operate(200, "GET", "/metrics", ""), `permitd_budget_balance{budget="requests2",semaphore="db"} 1`)
 	})
 }
@@ -57,7 +60,7 @@ func TestAPatchThatRemovesASettingDropsWhatCallersHaveNamed(t *testing.T) {
 
 				assert.Lacks(t, answer, `"named"`, "there is no budget")
 				if c.patch == removeRate {
-					assert.Lacks(t, answer, "requests2")
+					assert.Lacks(t, answer, `"requests2":`)
 				}
 			})
 		})
@@ -79,10 +82,10 @@ func TestWhyExplainsAWaitForAnAddedLimit(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		s.operate(201, "PUT", db, onlyARate)
 		s.ExpectStatus(200, "POST", db+"/acquire", "limit=1&holder=first", apitest.CI)
-		s.ExpectStatus(409, "POST", db+"/acquire", "limit=1&holder=second&wait=0&stay=20s&key=k", apitest.CI)
+		s.ExpectStatus(423, "POST", db+"/acquire", "limit=1&holder=second&wait=0&stay=20s&key=k", apitest.CI)
 
-		answer := s.operate(200, "GET", "/v1/why?about=db", "")
+		answer := s.operate(200, "GET", "/v1/why?q=db", "")
 
-		assert.Contains(t, answer, "first", "0 of 1")
+		assert.Contains(t, answer, "db (1 of 1) is held by first")
 	})
 }

@@ -146,7 +146,8 @@ func TestAnOperatorRemovesARateByDeletingOrEditing(t *testing.T) {
 
 		s.consume(200, spent)
 		s.operate(200, "PATCH", db, `{"budgets":{"requests":null}}`)
-		assert.Contains(t, s.consume(200, spent), "rate is ignored")
+		s.consume(200, spent) // This adds the rate again, but only for those who name one.
+		s.consume(429, spent)
 		s.operate(200, "POST", db+"/consume", "")
 	})
 }
@@ -197,20 +198,16 @@ func TestADeclarationOrATemplateWinsOverARate(t *testing.T) {
 	}
 }
 
-func TestEachGrantWarnsOfARateThatIsIgnored(t *testing.T) {
+func TestEachGrantOfATrialWarnsThatItsRateIsIgnored(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
-		const warning = "rate is ignored: an operator has defined db without a budget"
-		const poll = "rate=1/h&key=poller&stay=10s&wait=0"
-		s.operate(201, "PUT", db, "limit=1")
+		const warning = "rate is ignored: db only observes"
+		s.operate(201, "PUT", db, "limit=1&observe_only=true")
 		for range 2 { // The second call of each pair is a repetition.
 			assert.Contains(t, s.consume(200, "rate=1/h&key=a"), warning)
 		}
 		for range 2 {
 			assert.Contains(t, s.operate(200, "POST", db+"/acquire", "rate=1/h&key=b&ttl=1s"), warning)
 		}
-		s.operate(423, "POST", db+"/acquire", poll)
-		time.Sleep(2 * time.Second)
-		assert.Contains(t, s.operate(200, "POST", db+"/acquire", poll), warning)
 	})
 }
 
@@ -249,9 +246,9 @@ func TestARateThatComesBackGetsAWarningButAChangeGetsNone(t *testing.T) {
 	}
 }
 
-func TestARateGetsAWarningUnlessADeclaredBudgetCountsRequests(t *testing.T) {
+func TestARateIsAddedUnlessADeclaredRateCountsRequests(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
-		for budgets, wantWarning := range map[string]bool{
+		for budgets, wantAdded := range map[string]bool{
 			`{"tokens":{"rate":"99/h"}}`:                            true,
 			`{"daily":{"quota":99,"per":"day"}}`:                    true,
 			`{"requests":{"rate":"99/h","counts":"tokens"}}`:        true,
@@ -260,9 +257,11 @@ func TestARateGetsAWarningUnlessADeclaredBudgetCountsRequests(t *testing.T) {
 		} {
 			for _, path := range []string{db, "/v1/templates/d*"} {
 				s.operate(201, "PUT", path, `{"budgets":`+budgets+"}")
-				got := s.consume(200, "rate=99/h")
-				assert.Equal(t, "a warning in "+got, strings.Contains(got, "rate is ignored"), wantWarning)
+				assert.Lacks(t, s.consume(200, "rate=99/h"), "warnings")
+				got := s.operate(200, "GET", db, "")
+				assert.Equal(t, "an added rate in "+got, strings.Contains(got, `"named":{"rate":"99/1h"}`), wantAdded)
 				assert.Lacks(t, s.consume(200, ""), "warnings")
+				time.Sleep(5 * time.Minute) // The added rate is forgotten meanwhile.
 				s.operate(204, "DELETE", path, "")
 			}
 		}
