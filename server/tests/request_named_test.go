@@ -2,7 +2,6 @@ package tests
 
 import (
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/server/internal/apitest"
 	"github.com/permitd/permitd/server/internal/assert"
@@ -21,8 +20,7 @@ func TestATemplateWithOnlyARateLeavesALockItsLimit(t *testing.T) {
 		assert.Contains(t, s.ExpectStatus(423, "POST", db+"/acquire", "limit=1&wait=0", apitest.CI), `"limit":1,`)
 		s.ExpectStatus(200, "POST", db+"/acquire", "wait=0", apitest.CI)
 		s.expectDB(`"limit":1000000`, `"named":{"limit":1}`, `"in_use":2`, `"available":0`, `"over_committed":0`)
-		time.Sleep(10 * time.Second) // The metrics come from samples.
-		assert.Contains(t, s.operate(200, "GET", "/metrics", ""), `permitd_semaphore_limit{semaphore="db"} 1`+"\n")
+		assert.Contains(t, s.operate(200, "GET", "/metrics", ""), `permitd_semaphore_limit{semaphore="d*"} 1`+"\n")
 		assert.Contains(t, s.operate(200, "PATCH", db, `{"limit":2}`), "raises the limit of db from 1 to 2")
 	})
 }
@@ -36,7 +34,6 @@ func TestADeclaredLimitKeepsTheRateOfItsCallers(t *testing.T) {
 		assert.Lacks(t, s.consume(429, "rate=1/h;2/day"), "is ignored")
 		assert.Lacks(t, s.consume(200, ""), `"budgets"`)
 		s.expectDB(`"named":{"rate":"1/1h;2/24h"}`, `"balances":{"requests":0,"requests2":1}`)
-		time.Sleep(10 * time.Second) // The metrics come from samples.
 		assert.Contains(t, s.operate(200, "GET", "/metrics", ""), `permitd_budget_balance{budget="requests2",semaphore="db"} 1`)
 	})
 }

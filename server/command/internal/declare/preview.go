@@ -47,7 +47,9 @@ func (im *Importer) preview(
 		}
 		for _, old := range e.replaces {
 			// Warn if the change forgets what was spent of a budget. In a real import, the server gives this warning.
-			im.warnAll(lint.Forgotten(e.name, old, e.merged, nil /* balances */))
+			if !e.definedByCallers || !lint.KeepsCallersRates(e.merged) {
+				im.warnAll(lint.Forgotten(e.name, old, e.merged, nil /* balances */))
+			}
 			im.warnAll(lint.ZonesNotInherited(e.name, old, e.merged))
 		}
 		im.warnAll(f.callersOverridden(ctx, c, e))
