@@ -236,3 +236,19 @@ func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
 	t.Helper()
 	return testenv.Receive(t, "a reign", r.reigns)
 }
+
+// The append-only file of a replica can lag, and no leader knows by how much.
+func TestAPrimaryWithAReplicaAttestsNoStopDespiteItsAppendOnlyFile(t *testing.T) {
+	t.Parallel()
+	primary := redistest.Start(t, "--appendonly", "yes")
+	attests := func() bool { return mustRecord(t, connect(t, nodeAt(t, primary.Addr))).AttestsStop }
+	if !attests() {
+		t.Error("without a replica, Redis attests no stop, want it to")
+	}
+
+	redistest.Start(t, "--replicaof", "127.0.0.1", primary.Port()).Await("master_link_status:up", "INFO")
+
+	if attests() {
+		t.Error("with a replica, Redis attests a stop, want it not to")
+	}
+}
