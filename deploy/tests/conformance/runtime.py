@@ -930,14 +930,17 @@ async def test_frozen_time_stops_no_timeout_and_no_tick_in_asyncio() -> None:
         await ticked.wait()
 
 
-def test_true_as_a_duration_is_logged_once_and_false_only_tries() -> None:
-    with check.assertLogs("permitd") as logs:
-        permits.acquire("gpu", limit=2, wait=True)
-        permits.acquire("gpu", wait=True, timeout=60)
+def test_true_is_no_duration_and_no_amount_but_false_only_tries() -> None:
+    refused = functools.partial(check.assertRaisesRegex, TypeError, "True")
+    for option in ("wait", "timeout", "ttl", "stay"):
+        for call in (permits.acquire, permits.consume, permits.holding):
+            refused(call, "gpu", limit=1, **{option: True})
+    for option in ("wait", "unavailable_after"):
+        refused(permitd.Limiter, permits, "search", rate="1/h", **{option: True})
+    with permits.acquire("gpu", limit=1) as lease:
+        refused(lease.backoff, True)
+        refused(lease.settle, tokens=True)
         check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=False)
-        permits.holding("gpu", timeout=True)
-        await_equal("warnings", lambda: len(logs.output), 2)
-    check.assertRegex(" ".join(sorted(logs.output)), 'timeout=True means one second.*wait=True .*wait="24h"')
 
 
 def test_an_interrupt_ends_a_call_that_has_reached_no_server() -> None:

@@ -17,7 +17,7 @@ from ._clock import Duration, duration, seconds
 from ._dropped import DropWatch, Site, calling_site
 from ._holding import AsyncHolding, Holding
 from ._loop import GeventResult, background_loop, may_wait, this_process, uses_gevent
-from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked, warn_of_true
+from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked
 from ._servers import Servers
 
 if sys.version_info >= (3, 11):
@@ -75,6 +75,8 @@ class _Held:
     def settle(self, /, **used: int) -> None:
         """Notes what the work really used, by budget: whole numbers from 0 to 2**53. The release refunds or charges the difference
         from the cost, so call it before. The last amount for each budget counts."""
+        if any(isinstance(amount, bool) for amount in used.values()):
+            raise TypeError("settle takes whole numbers, not True or False")
         used = {name: operator.index(amount) for name, amount in used.items()}
         for name, amount in used.items():
             if not 0 <= amount <= AMOUNT_MAX:
@@ -83,8 +85,6 @@ class _Held:
 
     def backoff(self, pause: Duration) -> None:
         """Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say."""
-        if pause is True:
-            warn_of_true("backoff")
         if seconds(pause) < 0:
             raise ValueError(f"a backoff must not be negative: {pause!r}")
         self._note(backoff=duration(seconds(pause)))

@@ -57,7 +57,9 @@ _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def seconds(duration: Duration) -> float:
-    """Reads "90s" and "1h30m". Numbers are seconds already."""
+    """Reads "90s" and "1h30m". Numbers are seconds already. False is 0, as in wait=False, but True raises TypeError."""
+    if duration is True:
+        raise TypeError('True is not a duration; pass one such as "30s", or wait="24h" to block')
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     if not isinstance(duration, str) and math.isfinite(duration * 1000):
