@@ -383,7 +383,7 @@ class Client(_BaseClient):
 
     def _call(self, asked: Asked, result: Callable[[Channel], T]) -> T:
         channel = self._channel(background_loop())
-        asked.blocked_loop = asyncio._get_running_loop()
+        asked.note_blocked_caller()
         try:
             _wait(channel.acquire(asked))
             return result(channel)

@@ -366,7 +366,7 @@ class Limiter(_BaseLimiter[Lease]):
 
         Any other exception is a mistake, such as a missing user or a wrong token, and fail_open does not hide it."""
         asked, response = self._prepare(user, options)
-        asked.blocked_loop = asyncio._get_running_loop()
+        asked.note_blocked_caller()
         admissions = []
 
         async def admit() -> None:

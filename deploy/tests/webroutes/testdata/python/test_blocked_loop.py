@@ -1,18 +1,18 @@
 """The blocking client inside an event loop."""
 
 import asyncio
+import contextlib
 import inspect
 
 import permitd
 import pytest
-from support import await_equal
 
 
-def wait_in_vain(client, semaphore):
+def wait_in_vain(client, semaphore, **options):
     """Joins the queue, and returns when the wait is over."""
     places = []
     with pytest.raises(permitd.NoPermit):
-        client.acquire(semaphore, wait=0.3, on_waiting=places.append)
+        client.acquire(semaphore, on_waiting=places.append, **options)
     assert places
 
 
@@ -21,25 +21,54 @@ async def settled(result):
     return await result if inspect.isawaitable(result) else result
 
 
-@pytest.mark.parametrize("kind", [permitd.Client, permitd.AsyncClient])
-def test_a_blocking_call_warns_once_if_its_event_loop_holds_the_permits(permitd_client, caplog, kind):
-    async def main():
-        lease = await settled(kind().acquire("gpu", limit=1))
-        for _ in range(2):
-            wait_in_vain(permitd_client, "gpu")
+@contextlib.asynccontextmanager
+async def another_task_holds(client, semaphore):
+    granted, may_release = asyncio.Event(), asyncio.Event()
+
+    async def hold():
+        lease = await settled(client.acquire(semaphore, limit=1))
+        granted.set()
+        await may_release.wait()
         await settled(lease.release())
+
+    holder = asyncio.create_task(hold())
+    await granted.wait()
+    yield
+    may_release.set()
+    await holder
+
+
+@pytest.mark.parametrize("kind", [permitd.Client, permitd.AsyncClient])
+def test_a_blocking_call_fails_if_another_task_of_its_loop_holds_the_permits(permitd_client, kind):
+    async def main():
+        async with another_task_holds(kind(), "gpu"):
+            with pytest.raises(RuntimeError, match="use AsyncClient"):
+                permitd_client.acquire("gpu", wait=60)
 
     asyncio.run(main())
 
-    await_equal(lambda: sum("use AsyncClient with `async with`" in text for text in caplog.messages), 1)
+    permitd_client.acquire("gpu", wait=60).release()  # The failed call has left the queue.
 
 
-def test_a_notebook_waits_for_other_holders_without_a_warning(permitd_client, caplog):
+def test_a_blocking_call_may_stop_a_holder_for_a_second(permitd_client):
+    async def main():
+        async with another_task_holds(permitd_client, "gpu"):
+            wait_in_vain(permitd_client, "gpu", wait=1)
+
+    asyncio.run(main())
+
+
+def test_a_notebook_waits_in_spite_of_its_own_leases_and_those_of_earlier_cells(permitd_client):
+    leases = []
+
+    async def earlier_cell():
+        leases.append(permitd_client.acquire("gpu", limit=3))
+
     async def cell():
-        with permitd_client.acquire("db", limit=1):
-            wait_in_vain(permitd_client, "gpu")
+        await asyncio.create_task(earlier_cell())
+        leases.append(permitd_client.acquire("gpu"))
+        async with another_task_holds(permitd_client, "db"):
+            wait_in_vain(permitd_client, "gpu", wait=1.1)
 
-    with permitd_client.acquire("gpu", limit=1):
+    with permitd_client.acquire("gpu", limit=3):
         asyncio.run(cell())
-
-    assert [text for text in caplog.messages if "deadlock" in text] == []
