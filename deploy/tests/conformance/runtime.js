@@ -339,6 +339,13 @@ const cases = {
     assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
   },
 
+  async testHoldingRefusesAGenerator() {
+    for (const work of [function* () {}, async function* () {}]) {
+      await assert.rejects(permits.holding("gpu", {limit: 1, wait: 0}, work), /generator would run after the release/)
+    }
+    assert.deepEqual([...await permits.holding("gpu", {wait: 0}, () => [7].values())], [7])
+  },
+
   async testAMapIsReadAndOtherObjectsThatHideTheirEntriesAreRefused() {
     const rate = "100/300d"
     class Estimate {

@@ -393,6 +393,35 @@ async def test_a_decorated_function_holds_a_permit():
         check.assertRaises(TypeError, permits.holding("gpu"), returns_early)
 
 
+async def test_holding_refuses_a_result_whose_code_would_run_after_the_release():
+    ran = []
+
+    def generator():
+        yield ran.append("generator")
+
+    async def async_generator():
+        yield ran.append("async generator")
+
+    async def coroutine():
+        ran.append("coroutine")
+
+    async def call(function):
+        return function()
+
+    lock, async_lock = permits.holding("gpu", limit=1), async_permits.holding("gpu", limit=1)
+    managers = contextlib.contextmanager(generator), contextlib.asynccontextmanager(async_generator)
+    for late in (*managers, lambda: generator(), lambda: async_generator(), lambda: coroutine()):
+        check.assertRaisesRegex(TypeError, "after the release", lock(late))
+        with check.assertRaisesRegex(TypeError, "after the release"):
+            await async_lock(call)(late)
+    check.assertEqual(ran, [])
+    check.assertFalse(is_taken("gpu"))
+
+    # A wrapper that reads the whole generator is right, and so is any other context manager as a result.
+    check.assertEqual(lock(functools.wraps(generator)(lambda: list(generator())))(), [None])
+    check.assertIsInstance(lock(contextlib.ExitStack)(), contextlib.ExitStack)
+
+
 async def test_holding_looks_acquire_up_at_each_call():
     gpu, async_gpu = permits.holding("gpu", wait=0), async_permits.holding("gpu", wait=0)  # The server would refuse.
     work, async_work = gpu(lambda: "done"), async_gpu(asyncio.sleep)

@@ -21,8 +21,8 @@ import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
-from types import TracebackType
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
 from ._blocks import current_owner
@@ -133,6 +133,22 @@ def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
         raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
 
 
+def _finished(result: T) -> T:
+    """Returns the result of a decorated function, or raises TypeError if its code would only run after the release.
+    Another decorator, such as contextmanager, can hide a generator or an async def from _check_decorated."""
+    # Unlike isinstance, type does not evaluate a lazy object such as Django's.
+    is_manager = issubclass(type(result), AbstractContextManager | AbstractAsyncContextManager)
+    work = inspect.getattr_static(result, "gen", None) if is_manager else result
+    if type(work) not in (GeneratorType, AsyncGeneratorType, CoroutineType):
+        return result
+    if isinstance(work, GeneratorType | CoroutineType):
+        work.close()
+    raise TypeError(
+        "holding cannot decorate a function that returns a generator, a coroutine or a @contextmanager, whose code "
+        "would run after the release: put a with block around that code, or return a list"
+    )
+
+
 def _abandon(lease: Any) -> None:
     """Makes sure of the release after a signal handler has raised. What a subclass returns may lack the method."""
     if hasattr(lease, "_abandon"):
@@ -148,13 +164,13 @@ class Holding:
         self._leases: _Leases[Lease] = _Leases()
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
-        """Decorates a function. Raises TypeError for a generator or an async def."""
+        """Decorates a function. Raises TypeError for a generator or an async def, or at the call if it is wrapped."""
         _check_decorated(function, is_async=False)
 
         @functools.wraps(function)
         def hold(*args: P.args, **kwargs: P.kwargs) -> T:
             with self._acquire():
-                return function(*args, **kwargs)
+                return _finished(function(*args, **kwargs))
 
         return hold
 
@@ -201,7 +217,7 @@ class AsyncHolding:
         @functools.wraps(function)
         async def hold(*args: P.args, **kwargs: P.kwargs) -> T:
             async with await self._next_lease():
-                return await function(*args, **kwargs)
+                return _finished(await function(*args, **kwargs))
 
         return hold
 
