@@ -33,6 +33,14 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		"TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`,
 	},
 	{
+		"no grants until Redis has saved", "server/command/tests/redis_reboot_test.go",
+		"TestRedisThatSavesSlowlyAfterARebootIsNamedAsTheCauseOfTheWait", `"no grants until Redis has saved"`,
+	},
+	{
+		"grant nothing for another", "server/command/tests/redis_reboot_test.go",
+		"TestRedisThatCrashesWithItsServerPausesOnlyLimits", "grant nothing for another",
+	},
+	{
 		"not ready", "server/command/internal/servecmd/announce_test.go",
 		"TestWhyAServerIsNotReadyIsLoggedOncePerReason", `"not ready"`,
 	},

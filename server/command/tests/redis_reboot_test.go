@@ -62,10 +62,11 @@ func TestRedisThatSavesSlowlyAfterARebootIsNamedAsTheCauseOfTheWait(t *testing.T
 	t.Cleanup(func() { m.redis.Do("FLUSHALL") }) // This ends Redis's child process, and without "save" starts no other.
 
 	const cause = "until Redis has saved"
-	for _, command := range []string{"nodes", "health", "why api", "get api", "ls api", "consume api --cost calls=1"} {
+	for _, command := range []string{"nodes", "health", "why api", "get api", "consume api --cost calls=1"} {
 		r := permitd(t, "", append(strings.Fields(command), "--url", m.url)...)
 		expectContains(t, command, r.out+r.stderr, cause)
 	}
+	expectContains(t, "ls", permitd(t, "", "ls", "api", "--url", m.url).out, "no grants until Redis has saved")
 	mustRunAll(t, m.url, "consume fast", "nodes resume --yes", "consume api --cost calls=400")
 }
 
