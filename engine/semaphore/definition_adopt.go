@@ -95,7 +95,7 @@ func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	}
 	user := a.Holder.Principal
 	countsAlready := user == sem.creator && (sem.def.HasBudgets() || sem.hasAddedRates()) // The user gets no further name with a rate.
-	return countsAlready || s.admitRate(a) == nil
+	return countsAlready || s.admitRate(a, sem.name) == nil
 }
 
 // contradictsAdditions reports whether an adoption by a would change what requests have added to sem, or its owner.
@@ -184,6 +184,7 @@ func (s *State) disown(sem *semaphore) {
 	sem.orphaned = false
 	s.indexException(sem)
 	s.setSharedDefinition(sem, nil)
+	s.leaveRoute(sem)
 	sem.created.Release()
 	sem.created = s.created.Charge(sem.creator, 1)
 	sem.usedAt = s.now

@@ -141,7 +141,7 @@ func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 		d = withRates(d, rates)
 	}
 	if !sem.def.HasBudgets() {
-		if err := s.makeRoomForRate(a); err != nil {
+		if err := s.makeRoomForRate(a, sem); err != nil {
 			return nil, err
 		}
 	}
@@ -161,70 +161,6 @@ func (sem *semaphore) rateMismatch() *Error {
 		Detail: fmt.Sprintf("%s has %s, and only the user who created it may name another; leave the rate out, "+
 			"or see /docs/rates#naming-the-rate-in-a-request", sem.name, current),
 	}
-}
-
-// makeRoomForRate is admitRate, but forgets one of the user's idle names with a rate if that avoids the error.
-func (s *State) makeRoomForRate(a *Acquire) *Error {
-	err := s.admitRate(a)
-	if err == nil {
-		return nil
-	}
-	idle := s.firstForgettable(a, true /* hasRate */)
-	if idle == nil {
-		return err
-	}
-	s.drop(idle)
-	return nil
-}
-
-// admitRate returns an error if a would give a name its first rate, and the user's names with a rate fill half of the
-// room already. Such names often come from outside, as addresses do, and cannot be dropped until they have refilled.
-// So a flood of them must leave room for locks.
-func (s *State) admitRate(a *Acquire) *Error {
-	if a.Rate == nil {
-		return nil
-	}
-	used := s.rateRoomUsedBy(a.Holder.Principal)
-	if used >= rateRoomReported {
-		s.namedRateAt[a.Holder.Principal] = s.now
-	}
-	if used < 1 {
-		return nil
-	}
-	return &Error{
-		Kind: ErrTooMany.Kind,
-		Detail: "your user's names with a rate fill half of the room for semaphores, " +
-			"so no further name can get a rate; many names need a template, see /docs/semaphores#templates",
-	}
-}
-
-// rateRoomUsedBy returns which fraction of its room for names with a rate a user has taken. That room is half
-// of the limit of semaphores, and half of the memory.
-func (s *State) rateRoomUsedBy(user string) float64 {
-	used := float64(s.rateNames.UsedBy(user)) / float64(s.created.Limit)
-	if s.memory.Limit > 0 {
-		used = max(used, float64(s.rateMemory.UsedBy(user))/float64(s.memory.Limit))
-	}
-	return 2 * used
-}
-
-// rateRoomReported is the fraction from which RateRoomUsed reports a user.
-const rateRoomReported = 0.5
-
-// RateRoomUsed returns, by user, the used fraction of the room for names that get their rate from a request. From 1 on,
-// the user's new names are refused with ErrTooMany, unless an idle one can be forgotten. A user is listed only with at
-// least 0.5, and only for an hour after naming a rate for a new name.
-func (s *State) RateRoomUsed(now time.Duration) map[string]float64 {
-	byUser := map[string]float64{}
-	for user, at := range s.namedRateAt {
-		used := s.rateRoomUsedBy(user)
-		if used >= rateRoomReported && now-at < time.Hour {
-			byUser[user] = used
-		} else {
-			delete(s.namedRateAt, user)
-		}
-	}
-	return byUser
 }
 
 // IsTransient reports whether a name has a rate from a request, or has no semaphore at all. Such names come and go

@@ -168,6 +168,7 @@ func (s *State) setAdditions(sem *semaphore, added *additions) {
 	}
 	added.balance.OnChange = sem.budgets.OnChange
 	if !sem.declared && sem.creator != added.Owner { // The name counts in the owner's room for rates.
+		s.leaveRoute(sem)
 		sem.creator, sem.creatorRealm = added.Owner, added.OwnerRealm
 		sem.memory.Release()
 		sem.memory = s.memory.Charge(sem.creator, s.footprint(sem))

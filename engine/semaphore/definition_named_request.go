@@ -84,7 +84,7 @@ func (s *State) checkAdditions(sem *semaphore, a *Acquire, i int) *Error {
 	case len(rates)+len(sem.def.LimitsOrNone().Budgets) > BudgetsMax:
 		return tooManyRates(sem)
 	case n.Rates == nil && !sem.declared:
-		err = s.makeRoomForRate(a)
+		err = s.makeRoomForRate(a, sem)
 	}
 	return cmp.Or(err, sem.checkAddedCost(budgetsOfRates(rates, &sem.def), cost))
 }

@@ -11,6 +11,9 @@ import (
 // semaphores may be created, and anna has used a, b and c in this order. Her request for d forgets a. A request of bob
 // never does, since he could then create a with another limit.
 //
+// A user who keeps to a rate often has a full bucket, and might not get the name back from a crowd. So a new name
+// replaces a name with a rate only if that has not been used for a minute (idleKept).
+//
 // Invariant: a name is forgotten early only if callers define it, and nothing but that definition is lost. See
 // forgettableAt. The names of templates can be made again, so anybody may evict them (memory_idle.go).
 
@@ -79,8 +82,9 @@ func awaitLateUsage(r *request) {
 }
 
 // firstForgettable returns the first semaphore of a list that may be forgotten now and that a does not want, or nil.
+// It stops at a semaphore that was used within unusedFor, since the list is roughly in the order of use.
 // It unlists the semaphores that must stay, so that the next search does not pass them again.
-func (s *State) firstForgettable(a *Acquire, hasRate bool) *semaphore {
+func (s *State) firstForgettable(a *Acquire, hasRate bool, unusedFor time.Duration) *semaphore {
 	idle := s.idleLists[idleKey{user: a.Holder.Principal, realm: a.Holder.Realm, hasRate: hasRate}]
 	if idle == nil {
 		return nil
@@ -88,6 +92,9 @@ func (s *State) firstForgettable(a *Acquire, hasRate bool) *semaphore {
 	for entry := idle.Front(); entry != nil; {
 		sem := entry.Value.(*semaphore)
 		entry = entry.Next()
+		if s.now < sem.usedAt+unusedFor {
+			return nil
+		}
 		if at := s.forgettableAt(sem); at > s.now {
 			s.unlistIdle(sem)
 			s.setAlarm(&sem.alarm, at)
@@ -98,10 +105,11 @@ func (s *State) firstForgettable(a *Acquire, hasRate bool) *semaphore {
 	return nil
 }
 
-// forgetLongestIdle drops the longest idle name of the user of a, and reports whether there was one.
-func (s *State) forgetLongestIdle(a *Acquire) bool {
-	sem := s.firstForgettable(a, false /* hasRate */)
-	withRate := s.firstForgettable(a, true /* hasRate */)
+// forgetLongestIdle drops the longest idle name of the user of a, and reports whether there was one. A name with a rate
+// must not have been used within rateUnusedFor.
+func (s *State) forgetLongestIdle(a *Acquire, rateUnusedFor time.Duration) bool {
+	sem := s.firstForgettable(a, false /* hasRate */, 0 /* unusedFor */)
+	withRate := s.firstForgettable(a, true /* hasRate */, rateUnusedFor)
 	if sem == nil || (withRate != nil && withRate.usedAt < sem.usedAt) {
 		sem = withRate
 	}

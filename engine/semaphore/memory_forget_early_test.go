@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"testing"
@@ -21,10 +22,12 @@ func newWorkloadWithRoomFor(t *testing.T, names int) *workload {
 // auditRoom recounts the room for rates, and checks that the idle lists have the names that may be forgotten.
 func auditRoom(s *State, semaphores []*semaphore) error {
 	var names, bytes int
+	routes := map[routeKey]int{}
 	for _, sem := range semaphores {
 		hasOwnRate := (sem.undeclared || sem.definedByCallers()) && sem.def.HasBudgets()
 		if hasOwnRate || (sem.hasAddedRates() && !sem.declared) {
 			names++
+			routes[routeOf(sem.creator, sem.name, sem.isOverflow)]++
 			bytes += s.footprint(sem)
 		}
 		key := idleKey{user: sem.creator, realm: sem.creatorRealm, hasRate: sem.def.HasBudgets()}
@@ -35,6 +38,9 @@ func auditRoom(s *State, semaphores []*semaphore) error {
 		if !isListed && sem.definedByCallers() && s.forgettableAt(sem) <= s.now && s.Next() > s.now {
 			return fmt.Errorf("%s may be forgotten, but is on no idle list", sem.name)
 		}
+	}
+	if !maps.EqualFunc(s.routes, routes, func(r *route, names int) bool { return r.names == names }) {
+		return fmt.Errorf("the routes are miscounted, want %v", routes)
 	}
 	if s.rateNames.Used() != names || s.rateMemory.Used() != bytes {
 		return fmt.Errorf("the room for rates counts %d names with %d bytes, want %d with %d",
@@ -68,7 +74,7 @@ func TestANewNameForgetsTheLongestIdleNameOfItsUser(t *testing.T) {
 	w.useLocks("bob", "of bob")
 	w.useLocks("anna", "a")
 	w.consumeAt("b", "anna", 0, withLimit, naming(quickRate))
-	w.run(time.Second)
+	w.run(idleKept)
 	w.useLocks("anna", "c", "a")
 
 	w.useLocks("anna", "d")
@@ -190,12 +196,14 @@ func TestANewRateForgetsANameWhoseRateHasRefilled(t *testing.T) {
 	w := newWorkloadWithRoomFor(t, 6)
 	w.useLocks("anna", "lock")
 	w.consumeAt("spent", "anna", 5)
-	w.consumeAt("with a limit", "anna", 0, withLimit, naming(quickRate))
-	w.consumeAt("without a limit", "anna", 0, naming(quickRate))
-	w.run(time.Second)
+	w.consumeAt("older", "anna", 0, withLimit, naming(quickRate))
+	w.consumeAt("younger", "anna", 0, withLimit, naming(quickRate))
+	w.run(idleKept - 1)
+	w.expectKind("a new name beside active ones", w.consumeAt("new", "anna", 5), ErrTooMany)
+	w.run(1)
 
 	w.expectKind("a new name", w.consumeAt("new", "anna", 5), nil)
-	w.expectNames("lock", "new", "spent", "without a limit")
+	w.expectNames("lock", "new", "spent", "younger")
 
 	w.expectKind("the first rate of a lock", w.consumeAt("lock", "anna", 5), nil)
 	w.expectNames("lock", "new", "spent")

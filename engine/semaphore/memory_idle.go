@@ -31,14 +31,26 @@ const (
 	// idleMax is the number of idle names from which each new name evicts another. That bounds their memory, and keeps
 	// a failover short: a new leader loads a balance in a quarter of the time that a semaphore takes.
 	idleMax = 10_000
+	// idleDivisor divides the memory limit to give the part for idle names.
+	idleDivisor = 8
 )
+
+// idleLimit returns idleMax, or less on a small server, whose memory so many idle names would fill.
+func (s *State) idleLimit() int {
+	if s.memoryMax == 0 {
+		return idleMax
+	}
+	return min(idleMax, max(idleMany, s.memoryMax/idleDivisor/semaphoreBytes))
+}
 
 // dropIfUnused drops a semaphore that has been idle for long enough. Otherwise it sets the alarm for when that may be
 // so.
 func (s *State) dropIfUnused(sem *semaphore) {
 	unloadEarly := sem.template != "" && s.idle.Used() > idleMany
 	idleTimeout := sem.def.ExpiresIn // With 0 the semaphore is kept for ever.
-	if (unloadEarly && sem.def.HasBudgets()) || sem.hasOnlyCallersRate() {
+	if sem.isOverflow && sem.hasOnlyQuickRates() {
+		idleTimeout = max(quickRefill, sem.usageAwaitedUntil-sem.usedAt)
+	} else if (unloadEarly && sem.def.HasBudgets()) || sem.hasOnlyCallersRate() {
 		idleTimeout = cmp.Or(idleTimeout, idleKept)
 	} else if !sem.declared {
 		idleTimeout = cmp.Or(idleTimeout, UnusedKept)
@@ -89,6 +101,11 @@ func (s *State) unload(sem *semaphore) {
 // The bytes of any semaphore move to the quota that its current definition calls for.
 func (s *State) countCreated(sem *semaphore) {
 	names, memory := s.quotasOf(sem)
+	if inRoom := names == &s.rateNames; inRoom && sem.route == nil && sem.created.Amount() > 0 {
+		s.joinRoute(sem)
+	} else if !inRoom && sem.route != nil {
+		s.leaveRoute(sem)
+	}
 	if sem.isEvictable() {
 		names = &s.idle
 	}

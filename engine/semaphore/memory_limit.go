@@ -3,6 +3,8 @@ package semaphore
 import (
 	"cmp"
 	"fmt"
+	"strings"
+	"time"
 
 	"github.com/permitd/permitd/engine/internal/overload"
 )
@@ -35,6 +37,9 @@ const (
 	additionsBytes = 1000
 	topUpKeyBytes  = 250
 )
+
+// knownNamesDivisor divides the memory limit to give the part that new balances leave to the requests for known names.
+const knownNamesDivisor = 32
 
 // Footprint estimates the bytes of a server's memory that the request takes while it waits, or a connection keeps its
 // lease.
@@ -178,36 +183,58 @@ func (s *State) admit(a *Acquire, size int) *Error {
 	if a.isResentWaiter() && overload.Readmit(q, size) {
 		return nil
 	}
-	// Evict idle semaphores until the request fits, but not so many that the leader stalls.
+	if q.WithinLimit(user, size) {
+		return nil
+	}
+	s.freeMemory(a, size, nil /* needed */, 0 /* rateUnusedFor */)
+	return q.CheckMemory(user, size)
+}
+
+// freeMemory drops idle semaphores until size more bytes fit, but not so many that the leader stalls. It spares those
+// in needed. rateUnusedFor is for forgetLongestIdle.
+func (s *State) freeMemory(a *Acquire, size int, needed []*semaphore, rateUnusedFor time.Duration) {
+	user := a.Holder.Principal
 	for range itemsPerSlice {
-		fits := q.Limit == 0 || q.Used()+size <= q.Limit
-		if fits || !s.evict(nil /* spared */) {
+		if s.memory.WithinLimit(user, size) || !s.evict(needed) {
 			break
 		}
 	}
 	for range itemsPerSlice { // The user's own idle names go only if the request would be refused otherwise.
-		if q.Admits(user, size) || !s.forgetLongestIdle(a) {
+		if s.memory.Admits(user, size) || !s.forgetLongestIdle(a, rateUnusedFor) {
 			break
 		}
 	}
-	return q.CheckMemory(user, size)
 }
 
 // admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
 // balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
-// all others.
+// all others. They get neither more than the quota of balances, nor the last part of the memory.
 //
 // Dropping the oldest balance instead would let its owner spend the same budget twice.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
-	if a.isResentWaiter() || s.balances.Admits(a.Holder.Principal, 1) {
+	user := a.Holder.Principal
+	keptFree := s.memory.LimitFor(user) / knownNamesDivisor
+	if a.isResentWaiter() || (s.balances.WithinLimit(user, 1) && s.memory.WithinLimit(user, keptFree)) {
 		return nil
 	}
 	for _, sem := range semaphores {
-		owner := "this new name of " + sem.label()
-		if share := shareName(&sem.def, &a.Holder, a.Attributes); s.isNewShare(sem, share) {
-			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
-		} else if !s.isNewName(sem) {
+		share := shareName(&sem.def, &a.Holder, a.Attributes)
+		isNewShare := s.isNewShare(sem, share)
+		needsLedger := isNewShare || s.isNewName(sem)
+		if !needsLedger && !s.isNewRate(a, sem) {
 			continue
+		}
+		if !needsLedger || s.balances.Admits(user, 1) || s.fitsBalanceReserve(sem) {
+			s.freeMemory(a, keptFree, semaphores, idleKept)
+			if s.memory.Admits(user, keptFree) {
+				continue
+			}
+		}
+		owner := "this new name of " + sem.label()
+		if isNewShare {
+			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
+		} else if !needsLedger {
+			owner = "the new name " + sem.name
 		}
 		return &Error{Kind: ErrOverloaded.Kind, Semaphore: sem.name, Detail: fmt.Sprintf(
 			"the balances of shares and names fill their part of the server's memory, so there is no room for %s; "+
@@ -215,6 +242,28 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 				"see `permitd balances NAME`, which also takes a pattern, and /docs/alerts#too-many-balances", owner)}
 	}
 	return nil
+}
+
+// fitsBalanceReserve reports whether sem may get a further balance, although its user has too many. A crowd under one
+// definition must not lock out the others, so those with few balances share half of the reserve. The other half is
+// left to the users who have little.
+func (s *State) fitsBalanceReserve(sem *semaphore) bool {
+	prefix := sem.name + shareSeparator
+	if sem.template != "" {
+		prefix, _, _ = strings.Cut(sem.template, "*")
+	}
+	q := &s.balances
+	own, all := s.ledger.Count(prefix), s.ledger.Count("")
+	return all > 0 && overload.FitsReserve((q.Limit+q.Ceiling())/2, q.Used(), own*(q.Used()/all))
+}
+
+// isNewRate reports whether a names a rate for a name that is unknown, and that may not overflow (memory_crowds.go).
+func (s *State) isNewRate(a *Acquire, sem *semaphore) bool {
+	if a.Rate == nil || sem.wasAdded() {
+		return false
+	}
+	_, exists := s.semaphores.Get(sem.name)
+	return !exists && s.ledger.Find(sem.name) == nil && !s.mayOverflow(sem)
 }
 
 // isNewShare reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
@@ -247,7 +296,7 @@ func (s *State) makeRoomForSemaphores(a *Acquire, n int, needed []*semaphore) *E
 		if overload.FitsReserve(q.Ceiling(), q.Used()+s.idle.Used()+n, q.UsedBy(a.Holder.Principal)) {
 			break
 		}
-		if s.forgetLongestIdle(a) {
+		if s.forgetLongestIdle(a, idleKept) {
 			forgotten++
 			continue
 		}

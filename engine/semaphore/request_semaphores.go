@@ -59,10 +59,8 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 			return nil, unknownSemaphore(name)
 		}
 	case sem == nil || sem.trialIsOver():
-		if err := s.makeRoomForRate(a); err != nil {
-			return nil, err
-		}
-		return s.newSemaphore(name, a.ownDefinition()), nil
+		sem = s.newSemaphore(name, a.ownDefinition())
+		return sem, s.makeRoomForRate(a, sem)
 	case sem.definedByCallers():
 		return s.revised(sem, a)
 	case s.mayAdopt(sem, a):
@@ -108,7 +106,7 @@ func (s *State) create(sem *semaphore, by *Holder, needed []*semaphore) *semapho
 		}
 		return old
 	}
-	if s.idle.Used() >= idleMax {
+	if s.idle.Used() >= s.idleLimit() {
 		s.evict(needed)
 	}
 	sem.creator = by.Principal

@@ -2,6 +2,7 @@ package budget
 
 import (
 	"iter"
+	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -105,6 +106,17 @@ func (l *Ledger) Range(prefix, from string) iter.Seq2[string, *Balance] {
 			b = l.first(b.key + "\x00") // This is the lowest possible key after b.key.
 		}
 	}
+}
+
+// Count returns how many keys have a prefix, without visiting them.
+func (l *Ledger) Count(prefix string) int {
+	countBelow := func(bound string) int {
+		return sort.Search(l.byKey.Len(), func(i int) bool {
+			key, _, _ := l.byKey.GetAt(i)
+			return key >= bound
+		})
+	}
+	return countBelow(prefix+"\xff") - countBelow(prefix) // UTF-8 has no such byte.
 }
 
 // first returns the balance with the lowest key that is not below from, or nil.

@@ -60,8 +60,8 @@ func (q *Quota) Freeze(culprit string) {
 
 func (q *Quota) isCulprit(user string) bool { return q.culprit != "" && user == q.culprit }
 
-// limit returns the total up to which user is always admitted. The user "" stands for anybody but the culprit.
-func (q *Quota) limit(user string) int {
+// LimitFor returns the total up to which user is always admitted. The user "" stands for anybody but the culprit.
+func (q *Quota) LimitFor(user string) int {
 	switch q.culprit {
 	case "":
 		return q.Limit
@@ -72,7 +72,7 @@ func (q *Quota) limit(user string) int {
 }
 
 // Full reports that not everybody is admitted any more.
-func (q *Quota) Full() bool { return q.Limit > 0 && q.used >= q.limit(q.culprit) }
+func (q *Quota) Full() bool { return q.Limit > 0 && q.used >= q.LimitFor(q.culprit) }
 
 // Used returns the sum of all charges.
 func (q *Quota) Used() int { return q.used }
@@ -82,16 +82,21 @@ func (q *Quota) UsedBy(user string) int { return q.byUser[user] }
 
 // Ceiling returns where the reserve ends.
 func (q *Quota) Ceiling() int {
-	ceiling := WithReserve(q.limit(""))
+	ceiling := WithReserve(q.LimitFor(""))
 	return min(ceiling, cmp.Or(q.Max, ceiling))
 }
 
 // WithReserve returns limit plus its whole reserve.
 func WithReserve(limit int) int { return limit + limit/reserveDivisor }
 
+// WithinLimit reports whether user may take n more without the reserve.
+func (q *Quota) WithinLimit(user string, n int) bool {
+	return q.Limit == 0 || q.used+n <= q.LimitFor(user)
+}
+
 // Admits reports whether user may take n more.
 func (q *Quota) Admits(user string, n int) bool {
-	if q.Limit == 0 || q.used+n <= q.limit(user) {
+	if q.WithinLimit(user, n) {
 		return true
 	}
 	return !q.isCulprit(user) && FitsReserve(q.Ceiling(), q.used+n, q.byUser[user])
@@ -198,6 +203,6 @@ func (q *Quota) Status() QuotaStatus {
 			status.Heaviest, status.HeaviestUsed = user, n
 		}
 	}
-	status.Limit = q.limit(status.Heaviest)
+	status.Limit = q.LimitFor(status.Heaviest)
 	return status
 }
