@@ -68,10 +68,12 @@ func isCounted(semaphores []*semaphore, cost string) bool {
 	})
 }
 
-// omittedCostLike returns a cost of sem that is Similar to name and missing from given, or "".
+// omittedCostLike returns a cost of sem that is missing from given, and that name probably stands for, or "". That is
+// a Similar cost, or the one that the budget called name counts.
 func (sem *semaphore) omittedCostLike(name string, given map[string]int64) string {
+	budgetsCost := sem.def.LimitsOrNone().Budgets[name].Counts
 	for _, counted := range sem.costs() {
-		if _, isGiven := given[counted]; !isGiven && Similar(name, counted) {
+		if _, isGiven := given[counted]; !isGiven && (counted == budgetsCost || Similar(name, counted)) {
 			return counted
 		}
 	}

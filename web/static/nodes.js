@@ -76,7 +76,7 @@ function Answer({of: {items, quorum, resting_ms: restingMs, limits_only_ms: limi
       ${" "}If it alone is cut off, other servers still work. <a href="docs/redis-failures#node-failure">What to do</a>`
   }
   if (restingMs) {
-    return html`<b class="warn">${pauseText(restingMs, limitsOnlyMs)}</b> The nodes lost data, and earlier leases must
+    return html`<b class="warn">${pauseText(restingMs, limitsOnlyMs)}</b> The nodes may have lost data, and earlier leases must
       ${" "}end first. <a href="docs/data-loss">What to do</a>`
   }
   if (awaitsSave) {

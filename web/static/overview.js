@@ -200,7 +200,7 @@ const resting = semaphores => {
   const together = paused.length === semaphores.length && paused.every(s => endOf(paused[0]) - endOf(s) < 1000)
   return paused.slice(0, 1).map(s => ({
     name: together ? "All semaphores" : "Semaphores with a limit", tag: "no grants", to: link("nodes"), toText: "See the nodes",
-    text: `Nothing is granted until ${clock(endOf(s))}: the nodes lost their data, and earlier leases must end first.`,
+    text: `Nothing is granted until ${clock(endOf(s))}: the nodes may have lost data, and earlier leases must end first.`,
   }))
 }
 

@@ -145,7 +145,7 @@ function Answer({of, leases}) {
   const waiting = st.waiting > 0 ? ` ${plural(st.waiting, "waits", "wait")}.` : ""
   const over = st.over_committed
   if (st.resting_ms) {
-    return html`<b class="warn">No grants</b> for <${Until} at=${told + st.resting_ms} />: the nodes lost their data, and earlier leases must
+    return html`<b class="warn">No grants</b> for <${Until} at=${told + st.resting_ms} />: the nodes may have lost data, and earlier leases must
       end first.${waiting}`
   }
   if (st.awaits_save) return html`<b class="warn">No grants</b> until Redis has saved a snapshot, because it has a quota.${waiting}`

@@ -46,6 +46,7 @@ func TestQuotasThatARestoreEmptiesAreShownUntilTheyAreRefilled(t *testing.T) {
 		(&redisCluster{url: url}).awaitMetric(t, metric)
 	}
 	expectRun(t, 0, "budgets_emptied", "", "events", "--url", url)
+	expectRun(t, 0, "To refill what the loss of data has emptied", "", "why", "api", "--url", url)
 	expectRun(t, 0, "permitd refill api fills it", "", "get", "api", "--url", url)
 	expectContains(t, "get on a terminal", onTerminal(t, "get", "tenants", "--url", url),
 		"also those of tenants, run `permitd refill tenants`")

@@ -47,6 +47,9 @@ func (r *reader) offerRemoval(f *finding, text, name string) {
 func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 	refill := Action{Kind: "refill", Semaphore: f.Semaphore, Budget: budget, Share: share}
 	refill.Text = "To refill it early, and forget what was spent"
+	if f.sem.Status.Emptied {
+		refill.Text = "To refill what the loss of data has emptied"
+	}
 	budgets := f.sem.Definition.LimitsOrNone().Budgets
 	verb, topUp := "refill", "topup"
 	switch {

@@ -145,7 +145,7 @@ func (f *finding) sayBackoff() {
 func (f *finding) sayRecovery() {
 	st := &f.sem.Status
 	if st.Resting > 0 {
-		f.say("%s grants nothing for another %s: the nodes lost data, and the leases that may be missing must end first.",
+		f.say("%s grants nothing for another %s: the nodes may have lost data, and earlier leases must end first.",
 			f.Semaphore, durationText(st.Resting))
 	}
 	if st.AwaitsSave {

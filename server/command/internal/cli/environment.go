@@ -32,7 +32,8 @@ func CheckEnvironment(root *cobra.Command) error {
 		name, _, _ := strings.Cut(pair, "=")
 		setByOthers := kubernetesVariable.MatchString(name) || JobVariable.MatchString(pair)
 		if strings.HasPrefix(name, "PERMITD_") && !slices.Contains(known, name) && !setByOthers {
-			return Misconfigured("unknown variable %s: unset it, or see --help for the name that you meant", name)
+			return Misconfigured("unknown variable %s: it is misspelt or no longer exists, so unset it, or see --help",
+				name)
 		}
 	}
 	return nil

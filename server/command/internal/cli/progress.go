@@ -135,7 +135,7 @@ func (p *Progress) describe() string {
 func DescribeRecoveryPause(ms, limitsOnlyMS int64) string {
 	all := "nothing is granted for another " + parse.FormatAge(Millis(ms-limitsOnlyMS))
 	limits := "semaphores with a limit grant nothing for another " + parse.FormatAge(Millis(ms))
-	const why = ": the nodes lost their data, and earlier leases must end first"
+	const why = ": the nodes may have lost data, and earlier leases must end first"
 	switch limitsOnlyMS {
 	case 0:
 		return all + why
