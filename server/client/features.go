@@ -32,6 +32,24 @@ func (c *connection) checkFeatures() error {
 	return nil
 }
 
+// checkRequest returns a problem if r needs a feature that the server lacks. Without its field, a peek would be charged.
+func (c *connection) checkRequest(r *Request) *Problem {
+	var feature string
+	switch {
+	case r.Peek:
+		feature = "peek"
+	case r.Refill:
+		feature = "refill"
+	case strings.Contains(r.Rate, ";"):
+		feature = "rate_list"
+	}
+	if feature == "" || c.supports(feature) {
+		return nil
+	}
+	detail := "the server is too old for this request: it lacks the feature " + feature + "; upgrade all servers"
+	return &Problem{Status: http.StatusConflict, Kind: KindUpgradeRequired, Detail: detail}
+}
+
 // explainOldServer rewords err if it is a refusal over REST that shows an older server. REST has no welcome, so such a
 // server is known only by the field or the route that it lacks. method is that of the request.
 func explainOldServer(method string, err error) error {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/purerate"
 	"github.com/permitd/permitd/server/internal/usage"
 )
 
@@ -143,7 +144,8 @@ func (l *Limiter) overloadHoldApplies(s *requestState) bool {
 	if !enabled || s.exchange.Permit == nil {
 		return false
 	}
-	if s.local || len(s.lease.Budgets) == 0 {
+	// A limit that the request names binds it even if the definition has only a rate.
+	if s.local || len(s.lease.Budgets) == 0 || purerate.IsLimit(l.cfg.Request.Limit) {
 		return true
 	}
 	return slices.ContainsFunc(s.lease.Permits, func(permits client.Permits) bool {

@@ -211,9 +211,9 @@ export class Limiter {
 
   /** @param {number} existingLimit */
   #warnOfMismatch(existingLimit) {
-    const rate = this.#defaults.rate ? ` --rate '${this.#defaults.rate}'` : ""
+    const rate = this.#defaults.rate ? ` --rate ${shellQuote(this.#defaults.rate)}` : ""
     this.#shared.warnOnce("mismatch", `has concurrency ${this.#concurrency}, but known users keep ${existingLimit}; ` +
-      `to change all, run \`permitd template put '${this.#name}/*' ${this.#concurrency}${rate}\``)
+      `to change all, run \`permitd template put ${shellQuote(this.#name + "/*")} ${this.#concurrency}${rate}\``)
   }
 
   /**
@@ -324,6 +324,9 @@ function checkedOptions(options, taker, further = []) {
   }
   return copy
 }
+
+/** @type {(word: string) => string} quotes a word for POSIX shells and fish, which needs backslashes outside the quotes */
+const shellQuote = word => `'${word.replace(/['\\]/g, "'\\$&'")}'`
 
 /** @type {Record<string, number>} */
 const units = {ms: 1, s: 1000, m: 60_000, h: 3600_000}

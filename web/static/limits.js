@@ -2,11 +2,42 @@
 import {may, permitsOf} from "./live.js"
 import {refill, toggleSlot, topUp} from "./operate.js"
 import {formatFor, isRateLimit, refills} from "./rates.js"
+import {addRates, isListed} from "./syntax.js"
 import {Table} from "./table.js"
 import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.js"
 
 /** @typedef {{name: string, rev: number, definition: Record<string, any>, status: Record<string, any>}} Semaphore as the API has it */
 /** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
+
+/**
+ * inForce returns a copy of a semaphore whose definition also has the limit and the rates that requests have added.
+ * It is only for display. A form must get the original, or saving it would turn a caller's value into the operator's.
+ * @template {Semaphore} S
+ * @param {S} semaphore
+ * @returns {S}
+ */
+export function inForce(semaphore) {
+  const {limit, rate} = semaphore.status.named ?? {}
+  const definition = {...semaphore.definition}
+  if (limit) definition.limit = limit
+  if (rate) {
+    definition.budgets = {...definition.budgets}
+    const taken = [definition.budgets, ...Object.values(definition.share_budgets ?? {})].flatMap(Object.keys)
+    addRates(definition.budgets, rate, taken)
+  }
+  return {...semaphore, definition}
+}
+
+/** @type {(definition: Semaphore["definition"]) => any[]} the budgets of a rate or a list of rates, as --rate sets them */
+const listedRates = ({budgets = {}}) => Object.entries(budgets)
+  .filter(([name, b]) => isListed(name) && b.rate && (b.counts ?? name) === "requests").map(([, b]) => b)
+
+/** @type {(definition: Semaphore["definition"], show?: (amount: number) => string) => string} such as 10/s; 1,000/24h */
+export const ratesText = (definition, show) => listedRates(definition).map(b => refills(b, show)).join("; ")
+
+/** @type {(status: Semaphore["status"]) => string} what requests have added to the operator's definition */
+export const namedText = ({named: {limit, rate} = {}}) =>
+  [limit && `the limit ${count(limit)}`, rate && `the rate ${rate}`].filter(Boolean).join(" and ")
 
 /**
  * refillOf names what a request waits for while a budget is short. The budget of a plain rate is called requests, a name that its user never chose.
@@ -15,7 +46,7 @@ import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.
  */
 export function refillOf(budget, tenant) {
   const whose = tenant ? ` of the tenant ${tenant}` : ""
-  return budget === "requests" ? `the rate limit${whose}` : `the budget ${budget}${whose} to refill`
+  return isListed(budget) ? `the rate limit${whose}` : `the budget ${budget}${whose} to refill`
 }
 
 /**
@@ -57,14 +88,15 @@ export function limitOf(definition) {
   if (!isRateLimit(definition)) return count(definition.limit)
   const [first, ...others] = Object.entries(definition.budgets ?? definition.share_budgets["*"] ?? {})
   if (!first) return "budgets per tenant"
+  if (listedRates(definition).length === 1 + others.length) return `requests ${ratesText(definition)}`
   return `${first[0]} ${refills(first[1])}${others.length ? ", …" : ""}${definition.budgets ? "" : " per tenant"}`
 }
 
 /** @type {(definition: Semaphore["definition"]) => string} the rate of requests, unless there is none or limitOf shows it */
-export const rateBesideLimit = d => d.budgets?.requests?.rate && !isRateLimit(d) ? refills(d.budgets.requests) : ""
+export const rateBesideLimit = d => isRateLimit(d) ? "" : ratesText(d)
 
 /** @type {(definition: Semaphore["definition"]) => object} */
-export const rateFacts = d => ({Rate: rateBesideLimit(d), Burst: d.budgets?.requests?.rate && count(capacityOf(d.budgets.requests))})
+export const rateFacts = d => ({Rate: rateBesideLimit(d), Burst: listedRates(d).map(b => count(capacityOf(b))).join("; ")})
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
 const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({

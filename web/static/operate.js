@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {api, at, heldSince, now} from "./live.js"
 import {isRateLimit} from "./rates.js"
 import {link, toSemaphore} from "./route.js"
-import {amount, integer, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
+import {amount, integer, isListed, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
 import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
@@ -276,11 +276,20 @@ const saveEdit = (target, fields, before) =>
  * @param {{of: {name: string, declared: boolean, status: {template?: string}}}} props
  */
 const TakesFromCallers = ({of: {name, declared, status}}) => !declared && !status.template && html`
-  <p>Saving a change takes <b><${Name} of=${name} /></b> from its callers. permitd then ignores the limit and the rate in their requests.</p>`
+  <p>Saving a change takes <b><${Name} of=${name} /></b> from its callers. Its limit and its rate then override those in their requests.</p>`
+
+/**
+ * KeepsNamed says why a form lacks a limit or a rate that the page shows.
+ * @param {{of: {named?: {limit?: number, rate?: string}}}} props of is the status
+ */
+const KeepsNamed = ({of: {named}}) => named && html`
+  <p>What requests have named is no part of these settings. It still applies, unless you set ${
+    [named.limit && "a limit", named.rate && "a rate"].filter(Boolean).join(" or ")}.</p>`
 
 export const edit = s => ask({
   title: `Edit ${s.name}`,
-  body: html`<${TakesFromCallers} of=${s} /><${Detaches} template=${s.status.template} /><${Settings} of=${s.definition} />
+  body: html`<${TakesFromCallers} of=${s} /><${Detaches} template=${s.status.template} /><${KeepsNamed} of=${s.status} />
+    <${Settings} of=${s.definition} />
     <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
   verb: "Save the settings",
   run: fields => saveEdit(s, fields, s.definition),
@@ -288,7 +297,7 @@ export const edit = s => ask({
 
 /** @type {(semaphore: any) => boolean} leaves out the semaphores that are plainly more than callers can name. The server checks the rest. */
 export const mayUndeclare = ({declared, definition: d}) =>
-  declared && !d.slots && !d.share_by && !d.policy && Object.keys(d.budgets ?? {}).every(budget => budget === "requests")
+  declared && !d.slots && !d.share_by && !d.policy && Object.keys(d.budgets ?? {}).every(isListed)
 
 /** @param {any} semaphore */
 export const undeclare = ({name, rev}) => ask({
@@ -319,7 +328,7 @@ function remove({name, status: {in_use, waiting}}) {
 
 const NewSettings = () => html`<div class="fields">
     <${Limit} required=${false} hint="Permits held at once. Empty: 1, or no limit if there is a rate" />
-    <${Field} name="rate" label="Rate" hint="Grants over time, such as 5/s or 100/1h,burst=10. Empty: no rate" /></div>
+    <${Field} name="rate" label="Rate" hint="Grants over time, such as 5/s, 100/1h,burst=10 or 5/s;1000/day. Empty: no rate" /></div>
   <details><summary>More settings</summary><${Settings} /></details>`
 
 /**

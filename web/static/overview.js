@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
+import {inForce, limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
@@ -109,7 +109,7 @@ function useOverview() {
     for (const s of page.items) { // a brief item lacks the budgets that it has from its template
       s.definition = {...page.templates.find(t => t.pattern === s.status.template)?.definition, ...s.definition}
     }
-    setState({...page, q, template, sort, from: offset, told: Date.now()})
+    setState({...page, items: page.items.map(inForce), trouble: page.trouble.map(inForce), q, template, sort, from: offset, told: Date.now()})
   }, 500, query)
   return error?.status === 403 ? {error} : {...state, error}
 }

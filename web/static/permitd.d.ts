@@ -32,8 +32,8 @@ export interface Request {
   /** Creates missing semaphores with this limit. Without it or rate, a missing one is an error. */
   limit?: number
   /**
-   * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
-   * replaces it and keeps the balance. A declaration or a template wins.
+   * Creates a missing semaphore with this rate, such as "5/m", "10/h,burst=2" or the list "10/s;1000/day". A different
+   * rate from the same user replaces it and keeps the balance. A rate that an operator has set wins.
    */
   rate?: string
   /** How long to wait in line. Default and maximum: 24h. 0: only try, and never overtake a waiter. */
@@ -76,6 +76,17 @@ export interface Request {
   signal?: AbortSignal
   /** Called when the request is in line, when its place has changed, and when the server cannot be reached. */
   onWaiting?: (waiting: Waiting) => void
+}
+
+/** What consume takes. Neither peek nor refill can be combined with wait or cost. */
+export interface ConsumeRequest extends Omit<Request, "releaseOnDisconnect"> {
+  /** Only returns the balances, even if they are 0. It charges nothing, creates no semaphore and replaces no rate. */
+  peek?: boolean
+  /**
+   * Fills the buckets that rate names, and then answers like peek. It fails with limit_mismatch if the semaphore has
+   * another rate, or that of an operator or of another user.
+   */
+  refill?: boolean
 }
 
 /** How a request waits. */
@@ -214,7 +225,7 @@ export class Permitd implements AsyncDisposable {
    * Charges the budgets of a semaphore and holds nothing: a rate limit in one call. It fails as acquire does, but wait is 0 by default.
    * If the connection breaks, a call without key and wait may be charged twice.
    */
-  consume(semaphore: string, request?: Omit<Request, "releaseOnDisconnect">): Promise<Consumed>
+  consume(semaphore: string, request?: ConsumeRequest): Promise<Consumed>
   /**
    * Calls onState with the state of a topic, now and after each reconnect, and with what changes in between. Topics are semaphores,
    * semaphore:NAME, nodes, policies and events. Returns a function that ends this. Refusals go to onError, by default console.error.

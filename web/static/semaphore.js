@@ -4,12 +4,13 @@ import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Budgets, limitOf, lowestBudget, NamedSlots, Observed, rateFacts, whyWaiting} from "./limits.js"
+import {Budgets, inForce, limitOf, lowestBudget, NamedSlots, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
 import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
 import {isList, stepsOf} from "./steps.js"
+import {isListed} from "./syntax.js"
 import {Table} from "./table.js"
 import {Tenants} from "./tenants.js"
 import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
@@ -49,7 +50,8 @@ function Current() {
   const {name} = route.value
   const state = useTopic("semaphore:" + name)
   const [{history, events}, setPast] = useState({})
-  const s = state.semaphores?.get(name)
+  const stored = state.semaphores?.get(name)
+  const s = stored && inForce(stored)
   useAnswer(async () => {
     const of = "?semaphore=" + encodeURIComponent(name)
     if (s) setPast({events: (await api("GET", "events" + of)).items, history: await api("GET", "history" + of)})
@@ -72,9 +74,9 @@ function Current() {
       </div>
       ${may("operate") && html`<span class="actions">
         <button onClick=${() => pause(s)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
-        ${!d.slots && html`<button onClick=${() => resize(s)}>Resize…</button>`}
-        <button onClick=${() => edit(s)}>Edit…</button>
-        ${mayUndeclare(s) && html`<button onClick=${() => undeclare(s)}>Undeclare…</button>`}
+        ${!d.slots && html`<button onClick=${() => resize(stored)}>Resize…</button>`}
+        <button onClick=${() => edit(stored)}>Edit…</button>
+        ${mayUndeclare(stored) && html`<button onClick=${() => undeclare(stored)}>Undeclare…</button>`}
       </span>`}
     </header>
     ${history && html`<${Denials} of=${history} policy=${d.policy} />`}
@@ -83,6 +85,7 @@ function Current() {
       Limit: limitOf(d),
       ...rateFacts(d),
       "Defined by": definedBy(s),
+      "Named by requests": namedText(s.status),
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: (!isRate || leases.length > 0) && words(d.ttl),
@@ -163,7 +166,7 @@ function Answer({of, leases}) {
   if (st.held_long) return html`<b>Held unusually long.</b>${waiting} The oldest holder is alive, but does not release.`
   if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases} all=${leases.length === st.leases} />`
   if (st.throttled) {
-    const cause = st.throttled === "requests" ? "the rate limit was reached" : `the budget ${st.throttled} was short`
+    const cause = isListed(st.throttled) ? "the rate limit was reached" : `the budget ${st.throttled} was short`
     return html`<b>Throttled.</b>${waiting ? `${waiting} ${whyWaiting(of)}` : ` Nobody waits. Requests were refused in the last minute: ${cause}.`}`
   }
   return html`<b>${whatIsLeft(of)}</b>${waiting ? `${waiting} ${whyWaiting(of)}` : " Nobody waits."}`
@@ -333,7 +336,7 @@ function Figures({of: history, semaphore}) {
     [`Grants, last ${grants.during}`]: grants.value,
     [`Refusals, last ${refusals.during}`]: refusals.value,
     [`Denials, last ${refusals.during}`]: denials,
-    Rate: budgets?.requests ? refills(budgets.requests, compact)
+    Rate: budgets?.requests ? ratesText(semaphore.definition, compact) || refills(budgets.requests, compact)
       : lowest ? `${lowest.name} ${refills(lowest, compact)}` : limitOf(semaphore.definition),
     Balance: lowest && `${compact(lowest.balance)} of ${compact(lowest.burst)} ${lowest.name} left`,
   }} />`

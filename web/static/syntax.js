@@ -50,8 +50,43 @@ function readBudget(text, isQuota) {
   return [name, budget]
 }
 
+/** @type {(name: string) => boolean} whether a budget has a name that a list of rates gives: requests, requests2 and so on */
+export const isListed = name => /^requests\d*$/.test(name)
+
+/** @type {Record<string, number>} */
+const unitSeconds = {ms: 0.001, s: 1, m: 60, h: 3600, d: 86_400, w: 604_800}
+
+/**
+ * periodOf returns the seconds in the period of a rate such as 5/min or 9/1h30m. It only sorts lists, so it checks nothing.
+ * @param {Budget} budget
+ */
+function periodOf({rate}) {
+  const parts = [...String(rate).split("/")[1].toLowerCase().matchAll(/([\d.]*)\s*(ms|[smhdw])[a-z]*/g)]
+  return parts.reduce((seconds, [, number, unit]) => seconds + Number(number || 1) * unitSeconds[unit], 0)
+}
+
+/**
+ * addRates adds a budget for each rate of a list such as "10/s;1000/day,burst=50". From the shortest period on, they are
+ * requests, requests2 and so on, and all count requests.
+ * @param {Budgets} budgets
+ * @param {string} list
+ * @param {string[]} taken the names to skip
+ */
+export function addRates(budgets, list, taken) {
+  const rates = list.split(";").map(item => readBudget(item.trim(), false)[1]).sort((a, b) => periodOf(a) - periodOf(b))
+  if (new Set(rates.map(periodOf)).size < rates.length) refuse(list, "give each period only one rate")
+  for (let number = 1; rates.length > 0; number++) {
+    const name = number === 1 ? "requests" : `requests${number}`
+    if (!taken.includes(name)) budgets[name] = {...number > 1 && {counts: "requests"}, ...rates.shift()}
+  }
+}
+
 /** @type {(budgets: Budgets, text: string, isQuota: boolean) => void} */
 function addBudget(budgets, text, isQuota) {
+  if (!isQuota && /^[^=]*\/.*;/.test(text)) { // This is a list of rates, which has no name.
+    if ("requests" in budgets) refuse(text, "there is already a budget requests")
+    return addRates(budgets, text, Object.keys(budgets))
+  }
   const [name, budget] = readBudget(text, isQuota)
   if (name in budgets) refuse(text, `there is already a budget ${name}`)
   budgets[name] = budget

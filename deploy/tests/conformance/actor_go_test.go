@@ -103,7 +103,7 @@ func (j *goJob) settle(o order) {
 }
 
 func (o order) consume(from *client.Client) {
-	request := client.Request{Cost: o.Request.Cost, Rate: o.Request.Rate}
+	request := client.Request{Cost: o.Request.Cost, Rate: o.Request.Rate, Peek: o.Request.Peek, Refill: o.Request.Refill}
 	done, err := from.Consume(context.Background(), o.Semaphore, request)
 	if err != nil {
 		o.reportError("failed", err)
@@ -139,7 +139,7 @@ func (o order) nest(from *client.Client) {
 func (r request) forGo() client.Request {
 	duration := func(text, fallback string) time.Duration { return must(time.ParseDuration(cmp.Or(text, fallback))) }
 	converted := client.Request{
-		Limit: r.Limit, Rate: r.Rate, Key: r.Key, Attributes: r.Attributes, Cost: r.Cost,
+		Limit: r.Limit, Rate: r.Rate, Peek: r.Peek, Key: r.Key, Attributes: r.Attributes, Cost: r.Cost,
 		Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, ReleaseOnDisconnect: r.ReleaseOnDisconnect,
 		Wait:    cmp.Or(duration(r.Wait, "24h"), client.NoWait),
 		Stay:    duration(r.Stay, "0"),

@@ -74,6 +74,8 @@ type request struct {
 	Permits    string            `json:"permits,omitempty"`
 	Limit      int               `json:"limit,omitempty"`
 	Rate       string            `json:"rate,omitempty"`
+	Peek       bool              `json:"peek,omitempty"`
+	Refill     bool              `json:"refill,omitempty"`
 	Wait       string            `json:"wait,omitempty"`
 	Stay       string            `json:"stay,omitempty"`
 	TTL        string            `json:"ttl,omitempty"`

@@ -141,6 +141,36 @@ func consumeAtRate(t *testing.T, a *actor) {
 	consumeAt("often").failsAs("bad_request")
 }
 
+func peekAndRefill(t *testing.T, a *actor) {
+	const rates = "5/day;2/h"
+	a.connect("anna", start(t, "--data", ":memory:").url, "")
+	consume := func(r request) *ask {
+		return a.ask(order{Do: "consume", Client: "anna", Semaphore: "login", Request: r})
+	}
+	for i, step := range []struct {
+		request       request
+		hourly, daily int64
+	}{
+		{request{Rate: rates, Peek: true}, 2, 5},
+		{request{Rate: rates}, 1, 4},
+		{request{Rate: rates}, 0, 3},
+		{request{Rate: rates, Peek: true}, 0, 3},
+		{request{Peek: true}, 0, 3},
+		{request{Rate: rates, Refill: true}, 2, 5},
+		{request{Rate: rates}, 1, 4},
+	} {
+		got := consume(step.request).expect("consumed").Budgets
+		if got["requests"].Remaining != step.hourly || got["requests2"].Remaining != step.daily {
+			t.Errorf("step %d, %+v: got %+v, want %d and %d remaining", i, step.request, got, step.hourly, step.daily)
+		}
+	}
+	consume(request{Rate: "100/h", Refill: true}).failsAs("limit_mismatch")
+	consume(request{Refill: true}).failsAs("bad_request")
+	consume(request{Rate: rates, Peek: true, Refill: true}).failsAs("bad_request")
+	a.request("anna", "login", request{Rate: rates, Peek: true}).expect("failed")
+	consume(request{Rate: rates}).expect("consumed") // None of the failures has taken the last token.
+}
+
 // The limit is 2 and nothing is released, so the third round is over the limit.
 func readOverLimit(t *testing.T, a *actor) {
 	const file = `semaphores: {api: {limit: 2, observe_only: true}}`

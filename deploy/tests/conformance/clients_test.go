@@ -99,6 +99,7 @@ var commonScenarios = []scenario{
 	{"fail at once when a retry cannot help", native, failAtOnce},
 	{"ask nothing of a server that is too old", library, refuseOldServer},
 	{"use an upgraded server beside or after one that is too old", library, useUpgradedServer},
+	{"send no peek, refill or list to a server that lacks it", library, refuseMissingFeature},
 	{"fail only the call that is too large", library, failOversizedCall},
 	{"take no odd input for an outage", library, surviveOddInput},
 	{"take no odd duration for an outage when answers are slow", library, surviveOddDurations},
@@ -117,6 +118,7 @@ var commonScenarios = []scenario{
 	{"consume, warn once, and settle a lease that was lost", library, consume},
 	{"name a rate", 0, nameRate},
 	{"consume at a rate that they name", library, consumeAtRate},
+	{"peek at a list of rates and refill it", library, peekAndRefill},
 
 	{"leave nothing taken when calls time out at a frozen server", library | timed, timeOutAtFrozenServer},
 	{"cancel through another server what they were granted unheard", library | timed, cancelElsewhere},

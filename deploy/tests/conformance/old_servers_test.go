@@ -102,3 +102,29 @@ func passOldServerInParallelDial(t *testing.T, a *actor) {
 	testenv.Receive(t, "the client attaches its lease at the slow server", attached)
 	lease.release()
 }
+
+// This server has only the required features. It must not see these requests at all, and the client stays usable.
+func refuseMissingFeature(t *testing.T, a *actor) {
+	a.connect("anna", scriptedServer(t, func(p *peer) {
+		p.hasLeader = true
+		p.send(message{"type": "welcome", "features": requiredFeatures})
+		p.serve(func(m message) {
+			if m["type"] == "consume" && m["semaphore"] != "plain" {
+				t.Errorf("the server got %v, want only the plain consume", m)
+			}
+			p.refuse(m, 423, "no_permit")
+		})
+	}), "")
+	for feature, r := range map[string]request{
+		"peek":      {Rate: "1/h", Peek: true},
+		"refill":    {Rate: "1/h", Refill: true},
+		"rate_list": {Rate: "1/s;1/h"},
+	} {
+		want := "the server is too old for this request: it lacks the feature " + feature
+		e := a.ask(order{Do: "consume", Client: "anna", Semaphore: "sms", Request: r}).failsAs("upgrade_required")
+		if e.Unavailable || !strings.Contains(e.Detail, want) {
+			t.Errorf("got %+v, want no outage, and the text %q", e, want)
+		}
+		a.ask(order{Do: "consume", Client: "anna", Semaphore: "plain", Request: request{Rate: "1/h"}}).failsAs("no_permit")
+	}
+}

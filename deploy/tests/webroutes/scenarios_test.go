@@ -20,6 +20,7 @@ var scenarios = []struct {
 	runsAlone bool
 }{
 	{name: "two processes share a user's rate", run: shareARate},
+	{name: "a list of rates applies whole", run: enforceAList},
 	{name: "each user has a name", run: nameEachUser},
 	{name: "a mistake gives 500", run: answerMistakes},
 	{name: "a policy chooses its status", run: passOnADenial},
@@ -81,6 +82,23 @@ func shareARate(s *site) {
 	paid := s.order("ben")
 	paid.Call = options{Rate: "10/h", Cost: map[string]int64{"requests": 3}}
 	s.wantHeader(s.send(1, paid).want(http.StatusOK), "RateLimit", `"requests";a=7;`)
+}
+
+// The longer period is the one that runs out. In an outage, fail_open treats a list like one rate.
+func enforceAList(s *site) {
+	s.options = options{Rate: "1/day;9/h", FailOpen: true}
+
+	first := s.get(0, "anna").want(http.StatusOK)
+	refusal := s.get(1, "anna").want(http.StatusTooManyRequests)
+
+	s.wantHeader(first, "RateLimit-Policy", `"requests";q=9;w=3600, "requests2";q=1;w=86400`)
+	s.wantHeader(refusal, "RateLimit", `"requests";a=8;r=8;w=`)
+	if got, _ := strconv.Atoi(refusal.Get("Retry-After")); got < 80_000 || got > 86_400 {
+		s.Errorf("got Retry-After: %q, want nearly a day", refusal.Get("Retry-After"))
+	}
+
+	s.server.Kill()
+	s.get(0, "anna").want(http.StatusOK)
 }
 
 // Even fail_open must not turn a mistake into a request without a limit.

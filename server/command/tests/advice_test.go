@@ -50,6 +50,14 @@ const (
 
 var adviceCases = []adviceCase{
 	{
+		name:    "one rate for a list",
+		setup:   []string{"create sms --rate '9/30d;1/300d'", "consume sms"},
+		provoke: "edit sms --rate 20/30d",
+		says:    "keeps its rate 1/7200h too",
+		solved:  "consume sms",
+		changes: "sms budgets, sms balances",
+	},
+	{
 		name:    "deleting a policy that is a shadow",
 		setup:   []string{createDB, bindSize, putTrial, "policy shadow db trial"},
 		provoke: "policy rm trial --yes",

@@ -29,7 +29,8 @@ func TestTheCommandsNameARate(t *testing.T) {
 
 		{"consume mails --rate 1/day", 0, ""},
 		{"edit mails --rate=", 0, "mails is declared now"},
-		{"consume mails --rate 1/day", 0, "rate is ignored"},
+		{"consume mails --rate 1/day", 0, ""},
+		{"consume mails --rate 1/day", cli.ExitNoPermit, "too little left"},
 	} {
 		expectRun(t, step.code, step.text, "", strings.Fields(step.line+" --url "+url)...)
 	}
@@ -52,7 +53,7 @@ func TestTheProxyNamesARate(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	upstream := newCountingService(t, 9).url
 	const common = "proxy --rate 2/day --wait 0 --unavailable-after 1m --listen 127.0.0.1:0 --url "
-	for _, args := range []string{"a --upstream " + upstream, "b --forward-auth"} {
+	for _, args := range []string{"a --upstream " + upstream, "b --forward-auth", "list --forward-auth --rate 9/h"} {
 		proxy := startAndReadURL(t, newProcess(t, strings.Fields(common+url+" "+args)...))
 		var statuses []int
 		for range 3 {
@@ -72,6 +73,7 @@ func TestTheProxyNamesARate(t *testing.T) {
 		"c d":               "--rate is for one semaphore",
 		"c --rate 2":        "rate must be a positive amount per duration",
 		"c --rate 2/400day": "366d",
+		"c --rate 2/h;":     "empty item",
 	} {
 		expectRun(t, cli.ExitUsage, want, "", strings.Fields(common+url+" --forward-auth "+args)...)
 	}
@@ -82,15 +84,18 @@ func TestAFileWithAGuessedRateGetsTheCause(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	const advised = "budgets: {requests: {rate: 10/s, burst: 3}}"
 	for definition, want := range map[string]string{
-		`budgets: {a: {rate: "1,000/h"}}`:     `without a thousands separator, such as "1000/h"`,
-		`budgets: {a: {rate: 1 000/h}}`:       `without a thousands separator, such as "1000/h"`,
-		`budgets: {a: {rate: 1,000/h}}`:       "write 1000 and not 1,000",
-		`budgets: {a: {rate: 10}}`:            "the duration is missing",
-		`budgets: {a: {rate: 5/s;100/m}}`:     "each further rate needs a budget of its own",
-		`budgets: {a: {rate: "5/s,burst=3"}}`: "the burst is a field beside it",
-		`rate: 5/s`:                           advised,
-		`limit: 5/s`:                          advised,
-		`burst: 3`:                            advised,
+		`budgets: {a: {rate: "1,000/h"}}`:         `without a thousands separator, such as "1000/h"`,
+		`budgets: {a: {rate: 1 000/h}}`:           `without a thousands separator, such as "1000/h"`,
+		`budgets: {a: {rate: 1,000/h}}`:           "write 1000 and not 1,000",
+		`budgets: {a: {rate: 10}}`:                "the duration is missing",
+		`budgets: {a: {rate: 5/s;}}`:              "empty item",
+		`budgets: {a: {rate: 5/m;9/60s}}`:         "two rates for the period 1m",
+		`budgets: {a: {rate: 5/s;9/m, burst: 2}}`: "a burst follows its rate",
+		`budgets: {a: {rate: "5/s;9/m,zone=2"}}`:  "takes only a burst",
+		`budgets: {a: {rate: "5/s,burst=3"}}`:     "the burst is a field beside it",
+		`rate: 5/s`:                               advised,
+		`limit: 5/s`:                              advised,
+		`burst: 3`:                                advised,
 	} {
 		expectRun(t, cli.ExitData, want, "semaphores: {new: {"+definition+"}}", "import", "-", "--url", url)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -74,16 +75,12 @@ func ReadRates(text string) (shortest *semaphore.Budget, longer []semaphore.Budg
 	if strings.Count(text, ";") >= semaphore.BudgetsMax {
 		return nil, nil, BadRequest("rate", "rate must list at most %d rates", semaphore.BudgetsMax)
 	}
-	items := strings.Split(text, ";")
-	if slices.ContainsFunc(items, func(item string) bool { return strings.TrimSpace(item) == "" }) {
-		return nil, nil, BadRequest("rate", "rate has an empty item; write a list as in 10/s;1000/day; got %.64q", text)
+	items := parse.RateItems(text)
+	if slices.Contains(items, "") {
+		return nil, nil, BadRequest("rate", "rate has an empty item; write a list as in '10/s;1000/day'; got %.64q", text)
 	}
 	var rates []semaphore.Budget
 	for _, item := range items {
-		item = strings.TrimSpace(item)
-		if strings.Count(text, "/") < 2 { // In "10/h;burst=2", the error for the whole text names the real mistake.
-			item = text
-		}
 		b, err := readRate(item)
 		if err != nil {
 			return nil, nil, err
@@ -95,8 +92,9 @@ func ReadRates(text string) (shortest *semaphore.Budget, longer []semaphore.Budg
 }
 
 func readRate(text string) (*semaphore.Budget, error) {
-	if parse.SeveralRates(text) != "" {
-		return nil, BadRequest("rate", "separate several rates with semicolons, as in 10/s;1000/day; got %.64q", text)
+	if list := parse.SeveralRates(text); list != "" {
+		return nil, BadRequest("rate", "separate several rates with semicolons, as in %s; got %.64q",
+			cmdline.Quote(list), text)
 	}
 	rate, option, hasOption := parse.CutOption(text)
 	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")

@@ -150,7 +150,12 @@ type RateParts struct {
 var calendarPeriods = map[string]string{"month": "30d", "year": "365d"}
 
 // Join returns the parts as one rate, such as "100/1h,burst=5". An example stands in for an unusable amount or period.
+// Of a list, only the first rate gets the period and the burst.
 func (p RateParts) Join() string {
+	if items := RateItems(p.Rate); len(items) > 1 && IsRateList(p.Rate) {
+		p.Rate = items[0]
+		return p.Join() + ";" + strings.Join(items[1:], ";")
+	}
 	if p.Period != "" {
 		p.Rate = cmp.Or(p.Rate, p.Limit)
 	}
@@ -200,23 +205,6 @@ func wantedRate(text string) string {
 			" (for a calendar month, use a quota, which needs a declaration; see /docs/rates#calendar-quotas)"
 	}
 	return want + examples
-}
-
-// SeveralRates returns the flags that declare all rates of a text such as "5/s;100/m". It returns "" unless the text
-// has several rates.
-func SeveralRates(text string) (flags string) {
-	if strings.Count(text, "/") < 2 { // This spares the usual request the regular expression.
-		return ""
-	}
-	rates := rateInList.FindAllString(text[:min(len(text), valueMax)], -1)
-	if len(rates) < 2 {
-		return ""
-	}
-	flags = "--rate " + strings.ReplaceAll(rates[0], " ", "")
-	for i, rate := range rates[1:] {
-		flags += fmt.Sprintf(" --budget requests%d=%s,counts=requests", i+2, strings.ReplaceAll(rate, " ", ""))
-	}
-	return flags
 }
 
 // FormatRate writes a rate as Rate reads it: 500/1m.

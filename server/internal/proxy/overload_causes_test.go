@@ -167,6 +167,39 @@ func TestASemaphoreWithOnlyARateBacksOffAndKeepsNoPermit(t *testing.T) {
 	}
 }
 
+func TestAListOfRatesThatTheProxyNamesKeepsPermitsOnlyWithALimit(t *testing.T) {
+	t.Parallel()
+	for limit, kept := range map[int]int{0: 0, 4: 1} {
+		testenv.VirtualTime(t, func(t *testing.T) {
+			f := startFleet(t, client.Definition{Limit: 4}, answerAsAsked)
+			proxy := f.startProxy(func(c *Config) {
+				c.Semaphore = "listed"
+				c.Request.Rate = "10/s;1000/day"
+				c.Request.Limit = limit
+			})
+
+			call(t.Context(), proxy.url+"/429")
+			time.Sleep(time.Second)
+
+			proxy.expectKept(t, kept)
+			f.expectBackoff("listed", kept == 0)
+		})
+	}
+}
+
+func TestALimitThatTheProxyAddsToARateKeepsPermits(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		f := startFleet(t, client.Definition{Limits: tokenBudget}, answerAsAsked)
+		proxy := f.startProxy(func(c *Config) { c.Request.Limit = 4 })
+
+		call(t.Context(), proxy.url+"/429")
+		time.Sleep(time.Second)
+
+		proxy.expectKept(t, 1)
+	})
+}
+
 func TestARateThatGetsALimitBeginsToKeepPermits(t *testing.T) {
 	t.Parallel()
 	testenv.VirtualTime(t, func(t *testing.T) {

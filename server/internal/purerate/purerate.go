@@ -26,6 +26,9 @@ func Is(d client.Definition) bool {
 	return !limitsPermits && len(lists.Budgets)+len(lists.ShareBudgets) > 0
 }
 
+// IsLimit reports whether the limit of a request limits anything.
+func IsLimit(limit int) bool { return 0 < limit && limit < limitMax }
+
 // Cache reads definitions from permitd. The zero value is ready, and safe for concurrent use.
 type Cache struct {
 	mu      sync.Mutex

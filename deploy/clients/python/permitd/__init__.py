@@ -11,7 +11,7 @@ acquire, consume and holding take these options. A duration is a number of secon
 
     permits                How many permits to take, or "all_free". Default: 1.
     limit                  The limit with which to create a missing semaphore.
-    rate                   The rate of a semaphore that no operator has defined, such as "5/m" or "10/h,burst=2".
+    rate                   A rate such as "5/m", "10/h,burst=2" or "10/s;1000/day", unless an operator has set one.
     wait                   The longest time in the queue. Default: 24h, but 0 for consume.
     timeout                The longest time for the whole call, including the time to connect.
     ttl                    How long the lease outlives a crashed holder. Default: the semaphore's, usually 30s.
@@ -27,6 +27,11 @@ acquire, consume and holding take these options. A duration is a number of secon
     supersede_holders      Whether to revoke the leases of that group too.
     release_on_disconnect  Whether to free the permits as soon as the connection ends.
     on_waiting             A function that gets a Waiting whenever the wait changes. It must not block.
+
+consume also takes one of these. It then charges nothing, and returns the balances even if they are 0.
+
+    peek                   Whether to only read the balances.
+    refill                 Whether to fill the buckets that rate names.
 
 Besides its methods, a lease has these attributes:
 
@@ -44,7 +49,7 @@ from ._django import DjangoMiddleware
 from ._holding import AsyncHolding, Holding
 from ._limiter import AsyncLimiter, Limiter
 from ._middleware import ASGIMiddleware, WSGIMiddleware, init_flask
-from ._request import Balance, Consumed, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
+from ._request import Balance, Consumed, ConsumeRequest, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
 from ._response import Refused
 
 __all__ = [
@@ -55,6 +60,7 @@ __all__ = [
     "AsyncLimiter",
     "Balance",
     "Client",
+    "ConsumeRequest",
     "Consumed",
     "DjangoMiddleware",
     "ErrorKind",

@@ -17,7 +17,7 @@ from ._clock import Duration, duration, seconds
 from ._dropped import DropWatch, Site, calling_site
 from ._holding import AsyncHolding, Holding
 from ._loop import GeventResult, background_loop, may_wait, this_process, uses_gevent
-from ._request import Asked, Balance, Consumed, LostError, Permits, Request, ask, balances, checked
+from ._request import Asked, Balance, Consumed, ConsumeRequest, LostError, Permits, Request, ask, balances, checked
 from ._servers import Servers
 
 if sys.version_info >= (3, 11):
@@ -275,8 +275,10 @@ class AsyncClient(_BaseClient):
             await channel.release_unused(asked)
             raise
 
-    async def consume(self, semaphore: str, **request: Unpack[Request]) -> Consumed:
-        """Charges the budgets of a semaphore without keeping a permit: a rate limit. Like acquire, but wait is 0 by default."""
+    async def consume(self, semaphore: str, **request: Unpack[ConsumeRequest]) -> Consumed:
+        """Charges the budgets of a semaphore without keeping a permit: a rate limit. Like acquire, but wait is 0 by default.
+
+        With peek=True, it only returns the balances. With refill=True, it first fills the buckets that rate names."""
         asked = self._ask("consume", semaphore, request)
         asked.task = asyncio.current_task()
         await self._channel(asyncio.get_running_loop()).acquire(asked)
@@ -376,8 +378,10 @@ class Client(_BaseClient):
         note_nesting(asked, self._channel(background_loop()).scope)
         return self._call(asked, lambda channel: Lease(channel, asked))
 
-    def consume(self, semaphore: str, **request: Unpack[Request]) -> Consumed:
-        """Charges the budgets of a semaphore without keeping a permit: a rate limit. Like acquire, but wait is 0 by default."""
+    def consume(self, semaphore: str, **request: Unpack[ConsumeRequest]) -> Consumed:
+        """Charges the budgets of a semaphore without keeping a permit: a rate limit. Like acquire, but wait is 0 by default.
+
+        With peek=True, it only returns the balances. With refill=True, it first fills the buckets that rate names."""
         asked = self._ask("consume", semaphore, request)
         return self._call(asked, lambda _: _consumed(asked.grant))
 

@@ -120,9 +120,9 @@ class _BaseLimiter(Generic[LeaseT]):
         unavailable_after: Duration = 5,
         **options: Unpack[CallOptions],
     ) -> None:
-        """Each user gets the semaphore name/user. A template for name/* replaces both rate and concurrency.
+        """Each user gets the semaphore name/user. A template for name/* overrides only what it sets.
 
-        rate               How often each user may call, such as "5/m" or "10/h,burst=2".
+        rate               How often each user may call, such as "5/m", "10/h,burst=2" or the list "10/s;1000/day".
         concurrency        How many responses each user may have in progress, streams included. It needs the middleware.
         wait               How long a request waits in its user's queue. Default: 0, or 100 ms with concurrency.
         unavailable_after  How long a request tries to reach a server. Requests then get 503 immediately, until a
@@ -299,7 +299,7 @@ class _BaseLimiter(Generic[LeaseT]):
 
     def _warn_of_old_concurrency(self, existing: int) -> None:
         command = ["permitd", "template", "put", f"{self._name}/*", str(self._concurrency)]
-        if "rate" in self._options:  # A template without the rate would lift it.
+        if "rate" in self._options:  # Without it, all users would fill the room for names whose requests name a rate.
             command += ["--rate", self._options["rate"]]
         fact = f"has concurrency={self._concurrency}, but known users keep {existing}"
         self._warn_once("mismatch", f"{fact}; this template changes all users: `{shlex.join(command)}`")

@@ -5,11 +5,15 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"maps"
+	"slices"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
 )
 
 // NewConsume returns the command permitd consume.
@@ -21,9 +25,12 @@ func NewConsume() *cobra.Command {
 		Use:   "consume NAME...",
 		Short: "Count one call against a rate limit; there is no lease to release",
 		Long: "Charges budgets without taking a lease. A call costs 1 of each budget, unless you pass --cost. " +
-			"It exits with 75 if a budget has too little left; --json prints what remains.",
+			"It exits with 75 if a budget has too little left; --json prints what remains.\n" +
+			"--peek and --refill charge nothing. They print what is left of each budget, and exit with 0 even if that is 0.",
 		Example: `  permitd consume mails --rate 10/h && send-mail
-  permitd consume llm --cost tokens=12000 --wait 1m`,
+  permitd consume llm --cost tokens=12000 --wait 1m
+  permitd consume sms --rate '1/s;100/day'
+  permitd consume login/anna --rate 5/h --peek`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			semaphore, err := cli.ReadWants(args, &request)
@@ -45,18 +52,41 @@ func NewConsume() *cobra.Command {
 				consumed, err := c.Consume(ctx, semaphore, request)
 				stop()
 				cli.ExplainUnknownName(ctx, cmd, c, &request, err)
-				if err == nil && r.JSON {
+				switch {
+				case err != nil:
+					return err
+				case r.JSON:
 					return cli.PrintJSON(cmd.OutOrStdout(), consumed)
+				case request.Peek || request.Refill:
+					return printBudgets(cmd, consumed.Budgets)
 				}
-				return err
+				return nil
 			})
 		},
 	}
 	cli.AddRequestFlags(cmd.Flags(), &request, &attributes, 0)
+	cmd.Flags().BoolVar(&request.Peek, "peek", false, "only print the balances, and charge nothing")
+	cmd.Flags().BoolVar(&request.Refill, "refill", false,
+		"fill the rates that --rate names, and print the balances; only for rates that your own requests have named")
 	cmd.Flags().Lookup("ttl").Hidden = true
 	cmd.Flags().Lookup("limit").Hidden = true // The semaphore that it creates would limit no rate.
 	cmd.Flags().Lookup("key").Usage = "idempotency key: a retry with it within a minute is not charged again"
 	cmd.Flags().Lookup("wait").Usage = "how long to wait in the queue; 0 gives up immediately if a budget is short"
 	r.AddOutputFlags(cmd)
 	return cmd
+}
+
+// printBudgets prints a row for each budget of a peek or a refill.
+func printBudgets(cmd *cobra.Command, budgets map[string]client.Balance) error {
+	if len(budgets) == 0 {
+		cli.PrintNotice(cmd.ErrOrStderr(), "no budget applies to this request, so there is no balance")
+		return nil
+	}
+	var rows [][]string
+	for _, name := range slices.Sorted(maps.Keys(budgets)) {
+		b := budgets[name]
+		rate := parse.FormatRate(b.Quota, cli.Millis(b.WindowMS))
+		rows = append(rows, []string{name, strconv.FormatInt(b.Remaining, 10), rate})
+	}
+	return cli.PrintTable(cmd.OutOrStdout(), "BUDGET LEFT RATE", rows)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -107,8 +108,8 @@ func (f definitionFields) entrySetter(field string, read func(string) (any, erro
 			return fmt.Errorf("write NAME=VALUE: put a name and an equals sign before %q", pair)
 		}
 		if _, twice := entries[key]; twice && strings.Contains(text, "/") {
-			return fmt.Errorf("%s is set twice; set each name once, and for a second limit write %[1]s2=%s,counts=%[1]s",
-				key, text)
+			return fmt.Errorf("%s is set twice; set each name once, and for a second limit write %s",
+				key, cmdline.Quote(key+"2="+text+",counts="+key))
 		} else if twice {
 			return fmt.Errorf("%s is set twice; set each name once", key)
 		}
@@ -145,7 +146,7 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 		f["limit"], err = parse.Int(given[0])
 		// In "--observe-only false", the word false is not the flag's value, and arrives here as LIMIT.
 		if _, boolErr := parse.Bool(given[0]); err != nil && boolErr == nil && f["observe_only"] != nil {
-			return fmt.Errorf("write --observe-only=%s, with an equals sign", given[0])
+			return fmt.Errorf("write --observe-only=%s, with an equals sign", cmdline.Quote(given[0]))
 		}
 		if err != nil {
 			return fmt.Errorf("LIMIT %w", err)
@@ -157,6 +158,9 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 // definition returns the whole definition for the arguments NAME [LIMIT].
 func (f definitionFields) definition(cmd *cobra.Command, args []string) (d client.Definition, err error) {
 	if err := f.setLimit(cmd, args, false /* relative */); err != nil {
+		return d, err
+	}
+	if _, err := f.expandRates(nil /* current */, false /* keepsOthers */); err != nil {
 		return d, err
 	}
 	limitIsOptional := f["slots"] != nil || f["budgets"] != nil || f["share_budgets"] != nil
@@ -180,18 +184,9 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	add := func(name string, set func(string) error, usage string) {
 		cli.RepeatableFlag(flags, name, usage+"; may be repeated", set)
 	}
-	cli.FuncFlag(flags, "rate",
-		"allow requests at this `rate`, such as 10/s or 500/1m,burst=20; short for --budget requests=RATE",
-		func(text string) error {
-			const oneRate = "--rate sets one rate, and each further rate needs a budget of its own; write "
-			if flags := parse.SeveralRates(text); flags != "" {
-				return errors.New(oneRate + flags)
-			}
-			if f.object("budgets")["requests"] != nil && text != "" {
-				return errors.New(oneRate + "--budget requests2=" + text + ",counts=requests")
-			}
-			return f.entrySetter("budgets", readBudget)("requests=" + text)
-		})
+	add("rate", f.addRates,
+		"allow requests at this `rate`, such as 10/s, 500/1m,burst=20 or the list '10/s;1000/day'; "+
+			"one rate is short for --budget requests=RATE")
 	add("budget", f.entrySetter("budgets", readBudget),
 		"`NAME=RATE` is a token bucket: tokens=2M/1m[,burst=N][,debt_max=N][,counts=COST]")
 	add("quota", f.entrySetter("budgets", readQuota),

@@ -25,7 +25,8 @@ func editCommand(
 	cmd := &cobra.Command{Use: use, Short: "Change settings of a " + what, Args: cobra.RangeArgs(1, 2)}
 	cmd.Long = "Changes only the settings that you name. " +
 		"An empty value removes an optional setting, as in --budget tokens= or --hold-max ''.\n" +
-		"--limit and --observe-only cannot be empty."
+		"--limit and --observe-only cannot be empty.\n" +
+		"A list or an empty value for --rate replaces the whole list of rates. A single rate changes only one of them."
 	fields := addDefinitionFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := fields.setLimit(cmd, args, true /* relative */); err != nil {
@@ -38,11 +39,14 @@ func editCommand(
 			if err := refuseSlotChanges(ctx, c, args[0], fields); err != nil {
 				return err
 			}
-			var warnings []string
+			warnings, err := fields.expandRatesOfEdit(ctx, c, args[0])
+			if err != nil {
+				return err
+			}
 			if next, binds := fields["policy"].(map[string]any); binds {
 				policy := next["name"].(string)
 				old := currentDefinition(ctx, c, args[0]).Policy
-				warnings = policyWarnings(args[0], StepFor(old, policy), policy)
+				warnings = append(warnings, policyWarnings(args[0], StepFor(old, policy), policy)...)
 				if len(old.Steps()) > 1 {
 					next["step"] = "same" // The server refuses a single policy for a list without it.
 				}
@@ -162,6 +166,9 @@ func applyPatch(
 	after, err := c.Patch(ctx, name, fields)
 	if err == nil && fields["shadow"] != nil && after.Definition.Shadow == nil {
 		cli.Warn(cmd, lint.ShadowIgnored)
+	}
+	if err == nil {
+		explainRemovals(cmd, fields, &before, &after)
 	}
 	if after.Status.Template == name+"*" {
 		cli.Warn(cmd, "%s is one name; %[1]s* is the template", name)

@@ -112,7 +112,13 @@ func foldIdleNames(list []client.Semaphore, rows [][]string) (folded [][]string)
 		case !isIdle(i) || len(idleRows) == 1:
 			folded = append(folded, row)
 		case i == idleRows[0]:
-			row[0] = fmt.Sprintf("%s (%d idle)", pattern, len(idleRows))
+			// The row stands for all idle names, so it leaves out what requests have added to this one.
+			s := list[i]
+			s.Name = fmt.Sprintf("%s (%d idle)", pattern, len(idleRows))
+			if s.Status.Named.Limit != 0 {
+				s.Status.Available = s.Definition.Limit
+			}
+			row = semaphoreRow(&s, true /* forPeople */)
 			row[leftColumn] = ""
 			folded = append(folded, row)
 		}
@@ -149,7 +155,9 @@ func printSemaphores(r *cli.Remote, out io.Writer, list []client.Semaphore, list
 	}
 	rows := make([][]string, len(list))
 	for i := range list {
-		rows[i] = semaphoreRow(&list[i], cli.IsTerminal(out))
+		s := list[i]
+		s.Definition = inForce(&s)
+		rows[i] = semaphoreRow(&s, cli.IsTerminal(out))
 	}
 	if cli.IsTerminal(out) && !listIdle {
 		rows = foldIdleNames(list, rows)

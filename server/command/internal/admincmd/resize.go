@@ -32,7 +32,7 @@ func NewResize() *cobra.Command {
 		Short: "Change the limit, to a number or by +N or -N",
 		Args:  cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if rate, _, _ := parse.CutOption(args[1]); parse.IsRate(rate) {
+			if parse.IsRateList(args[1]) {
 				return fmt.Errorf("%s is a rate, and LIMIT counts the permits that are held at the same time; run `%s`",
 					args[1], cmdline.FormatWithFlags("edit", "--rate "+cmdline.Quote(args[1]), args[0]))
 			}
@@ -48,7 +48,8 @@ func NewResize() *cobra.Command {
 	cmd.Long = "Changes the limit. When it is lowered below what is in use, nobody loses a permit: " +
 		"grants resume once usage is below the limit.\n" +
 		"The limit counts permits that are held at the same time. To change a rate, use permitd edit --rate.\n" +
-		"If a semaphore has a rate or another budget, the LIMIT none leaves only that."
+		"If a semaphore has a rate or another budget, the LIMIT none leaves only that. " +
+		"A request that names a limit then adds its own."
 	cmd.Example = "  permitd resize exports 8\n  permitd resize exports +2\n  permitd resize exports -2"
 	return cmd
 }

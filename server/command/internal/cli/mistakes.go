@@ -99,11 +99,14 @@ func advisedRate(args []string) string {
 // misplacedRate returns a rate that stands in the place of a number or of a further name, as in "create mail 2/s",
 // "acquire mail=2/s" and "--limit 2/s". Otherwise it returns "". args are the positional arguments of the command.
 func misplacedRate(args []string, err error) string {
-	if e, ok := errors.AsType[*parse.Error](err); ok && parse.IsRate(e.Value) {
+	if e, ok := errors.AsType[*parse.Error](err); ok && parse.IsRateList(e.Value) {
 		return e.Value
 	}
 	for i, arg := range args {
-		if at := strings.LastIndexByte(arg, '='); (i > 0 || at > 0) && parse.IsRate(arg[at+1:]) {
+		if i > 0 && parse.IsRateList(arg) {
+			return arg
+		}
+		if at := strings.LastIndexByte(arg, '='); at > 0 && parse.IsRateList(arg[at+1:]) {
 			return arg[at+1:]
 		}
 	}

@@ -17,8 +17,9 @@ import (
 func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]string, wait time.Duration) {
 	flags.IntVar(&r.Limit, "limit", 0,
 		"create the semaphore with this limit if it does not exist")
-	flags.StringVar(&r.Rate, "rate", "",
-		"allow requests at this `rate`, such as 10/s or 500/1m, unless an operator has defined the semaphore")
+	flags.Var((*rateList)(&r.Rate), "rate",
+		"allow requests at this `rate`, such as 10/s or the list '10/s;1000/day', unless an operator has set a rate; "+
+			"may be repeated")
 	flags.DurationVar(&r.Wait, "wait", wait,
 		"how long to wait in the queue; 0 gives up immediately if no permit is free")
 	flags.DurationVar(&r.TTL, "ttl", 0,
@@ -40,6 +41,17 @@ func AddRequestFlags(flags *pflag.FlagSet, r *client.Request, attributes *[]stri
 			"may be repeated (default: 1 of each budget)",
 		AmountsFlag(&r.Cost))
 }
+
+// rateList is the value of --rate. Repeated flags form one list, in which the last rate of each period counts.
+type rateList string
+
+func (l *rateList) Set(text string) error {
+	*l = rateList(parse.MergeRates(string(*l), text))
+	return nil
+}
+
+func (l *rateList) String() string { return string(*l) }
+func (l *rateList) Type() string   { return "string" }
 
 // AddStayFlag adds --stay, for the commands that a script may call again and again.
 func AddStayFlag(flags *pflag.FlagSet, r *client.Request) {

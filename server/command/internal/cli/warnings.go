@@ -96,8 +96,8 @@ func WarnOfFlags(cmd *cobra.Command) {
 			return
 		}
 		valuesDiffer := len(slices.Compact(slices.Clone(v.given))) > 1
-		if valuesDiffer && f.Name == "rate" {
-			Warn(cmd, "--rate is given %d times; only the last counts, because a name has one rate", len(v.given))
+		if f.Name == "rate" {
+			warnOfReplacedRates(cmd, v)
 		} else if valuesDiffer {
 			Warn(cmd, "--%s is given %d times; only the last counts", f.Name, len(v.given))
 		}
@@ -127,6 +127,18 @@ func WarnOfFlags(cmd *cobra.Command) {
 	}
 	if err := CheckEnvironment(cmd.Root()); err != nil && flags.Lookup("url") != nil {
 		Warn(cmd, "%v", err)
+	}
+}
+
+// warnOfReplacedRates names each rate that a later --rate has replaced.
+func warnOfReplacedRates(cmd *cobra.Command, flag *singleValue) {
+	inForce := parse.RateItems(flag.String())
+	for _, text := range flag.given {
+		for _, rate := range parse.RateItems(text) {
+			if parse.PeriodOf(rate) > 0 && !slices.Contains(inForce, rate) {
+				Warn(cmd, "--rate %s is ignored: only the last rate of each period counts", cmdline.Quote(rate))
+			}
+		}
 	}
 }
 
@@ -164,12 +176,14 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 		case HasKey(args[:i], name) && consumes:
 			Warn(cmd, "%s is named twice, but pays once; to pay more, use --cost", name)
 		case HasKey(args[:i], name):
-			Warn(cmd, "%s is named twice, and its permits do not add up; write %[1]s=%d", name, permitsOf(args, name))
+			Warn(cmd, "%s is named twice, and its permits do not add up; write %s=%d",
+				name, cmdline.Quote(name), permitsOf(args, name))
 		case isAmount && consumes:
 			Warn(cmd, "%s is treated as a semaphore's name; to pay that much, write --cost BUDGET=%[1]s", arg)
 		case isAmount:
 			previous, _, _ := strings.Cut(args[i-1], "=")
-			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s", arg, previous)
+			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s",
+				arg, cmdline.Quote(previous))
 		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
 			Warn(cmd, "%q is the literal name of one semaphore", name)
 		case permits == "all_free" && wait > 0 && cmd.Flags().Changed("wait"):

@@ -62,6 +62,7 @@ func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(i
 		return nil, err
 	}
 	problems := &Problems{file: f}
+	f.expandRateLists(problems)
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		if err := f.checkMemory(); err != nil {
 			return nil, err

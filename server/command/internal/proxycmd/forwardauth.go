@@ -57,7 +57,7 @@ func (o *proxyOptions) warnOfNoLimit(cmd *cobra.Command) {
 	for _, name := range o.semaphores() {
 		s, err := cfg.Client.Semaphore(ctx, name)
 		switch {
-		case cfg.Request.Rate != "" && !s.Declared && s.Status.Template == "": // The first request sets the rate.
+		case cfg.Request.Rate != "": // The first request adds the rate, unless an operator has set one.
 		case errors.Is(err, client.ErrUnknownSemaphore):
 			cli.Warn(cmd, "%s is not defined, so it has no budget: create it or a template with --rate", name)
 		case err == nil && !cli.HasBudgets(s.Definition):

@@ -10,6 +10,7 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/parse"
 	"github.com/permitd/permitd/server/internal/purerate"
 )
 
@@ -26,18 +27,12 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), min(o.cfg.UnavailableAfter, definitionTimeout))
 	defer cancel()
 	names := o.semaphores()
-	// If the first semaphore cannot be read, as when it does not exist yet, it is assumed to have --limit and --rate.
-	assumed := client.Definition{Limit: o.cfg.Request.Limit}
-	if rate := o.cfg.Request.Rate; rate != "" {
-		assumed.Limit = cmp.Or(assumed.Limit, semaphore.LimitMax)
-		assumed.Limits = &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: rate}}}
-	}
-	definitions := map[string]client.Definition{names[0]: assumed}
+	definitions := map[string]client.Definition{}
 	onlyRates := true
 	for _, name := range names {
-		if s, err := o.cfg.Client.Semaphore(ctx, name); err == nil {
-			definitions[name] = s.Definition
-		}
+		// A semaphore that cannot be read, as when it does not exist yet, has only what the flags add.
+		s, _ := o.cfg.Client.Semaphore(ctx, name)
+		definitions[name] = withNamed(s.Definition, &o.cfg.Request)
 		onlyRates = onlyRates && purerate.Is(definitions[name])
 	}
 	if onlyRates {
@@ -64,6 +59,20 @@ func (o *proxyOptions) warnOfOverloadHold(cmd *cobra.Command) {
 			cli.Warn(cmd, "%s has the limit %d, so the limit cannot adapt: lower --overload-floor", name, d.Limit)
 		}
 	}
+}
+
+// withNamed returns d with the limit of r if d has none, and likewise with a budget for the rates of r.
+func withNamed(d client.Definition, r *client.Request) client.Definition {
+	if d.Limit == 0 || d.Limit == semaphore.LimitMax {
+		d.Limit = cmp.Or(r.Limit, d.Limit)
+	}
+	if r.Rate != "" && !cli.HasBudgets(d) {
+		lists := d.Lists()
+		lists.Budgets = map[string]client.Budget{"requests": {Rate: parse.RateItems(r.Rate)[0]}}
+		d.Limits = &lists
+		d.Limit = cmp.Or(d.Limit, semaphore.LimitMax)
+	}
+	return d
 }
 
 // allowsBackoff reports whether a release can make a semaphore back off.

@@ -62,6 +62,8 @@ final class Actor {
             String permits,
             int limit,
             String rate,
+            boolean peek,
+            boolean refill,
             String ttl,
             Map<String, String> attributes,
             Map<String, Long> cost,
@@ -321,6 +323,8 @@ final class Actor {
         Request r = o.permits == null ? Request.permits(1) : Request.allFree();
         r = o.limit == 0 ? r : r.limit(o.limit);
         r = o.rate == null ? r : r.rate(o.rate);
+        r = o.peek ? r.peek() : r;
+        r = o.refill ? r.refill() : r;
         r = o.maxWait == null ? r : r.maxWait(duration(o.maxWait));
         r = o.stay == null ? r : r.stay(duration(o.stay));
         r = o.timeout == null ? r : r.timeout(duration(o.timeout));

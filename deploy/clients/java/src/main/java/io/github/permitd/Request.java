@@ -99,11 +99,27 @@ public final class Request {
     }
 
     /**
-     * Creates a missing semaphore with this rate, such as "5/m" or "10/h,burst=2". A different rate from the same user
-     * replaces it and keeps the balance. A declaration or a template wins.
+     * Creates a missing semaphore with this rate, such as "5/m", "10/h,burst=2" or the list "10/s;1000/day". A
+     * different rate from the same user replaces it and keeps the balance. A rate that an operator has set wins.
      */
     public Request rate(String rate) {
         return with("rate", rate);
+    }
+
+    /**
+     * Makes a consume only return the balances, even if they are 0. It charges nothing, creates no semaphore and
+     * replaces no rate. It cannot be combined with a wait or a cost, and an acquire refuses it.
+     */
+    public Request peek() {
+        return with("peek", true);
+    }
+
+    /**
+     * Makes a consume fill the buckets that {@link #rate} names, and then answer as for {@link #peek}. It fails with
+     * limit_mismatch if the semaphore has another rate, or that of an operator or of another user.
+     */
+    public Request refill() {
+        return with("refill", true);
     }
 
     /**
@@ -202,6 +218,17 @@ public final class Request {
 
     private boolean stays() {
         return !fields.getOrDefault("stay", NO_STAY).equals(NO_STAY);
+    }
+
+    /** Returns the feature that the server must have for this request, or "" if every supported server will do. */
+    String neededFeature() {
+        if (fields.containsKey("peek")) {
+            return "peek";
+        }
+        if (fields.containsKey("refill")) {
+            return "refill";
+        }
+        return fields.get("rate") instanceof String rate && rate.contains(";") ? "rate_list" : "";
     }
 
     Consumer<Waiting> listener() {
