@@ -64,7 +64,7 @@ var operatorOverlapBugs = []overlapBug{
 		"a PUT trusts the bindings that it has read", "semaphores.go", twin + "^a_semaphore_with_a_policy$",
 		edit{"(&d, engine.Definition{},", "(&d, map[bool]engine.Definition{true: before.Definition}[MUTANT],"},
 	},
-	{"a pause creates a deleted template", "templates.go", twin + "^a_freeze$", off("present.Rev == 0")},
+	{"a pause creates a deleted template", "templates.go", twin + "^a_freeze$", off("present.Rev == 0 {")},
 	{
 		"a list of revisions is checked only once", "conditions.go", twin + "^conditions_of_a_semaphore$",
 		edit{"{IfRev: rev, IfAbsent:", "{IfRev: map[bool]int64{false: rev}[MUTANT], IfAbsent:"},
