@@ -104,7 +104,9 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 }
 
 // grant returns what tells a bucket whether it has paid for the lease of r.
-func (r *request) grant() budget.Grant { return budget.Grant{Fence: r.lease.Fence, Date: r.grantDate} }
+func (r *request) grant() budget.Grant {
+	return budget.Grant{Fence: cmp.Or(r.lease.FirstFence, r.lease.Fence), Date: r.grantDate}
+}
 
 // noteNewBudgets keeps the leases that sem has granted so far from getting a refund of the buckets that are created
 // from now on. Call it before budgets are added or filled. Permits.Cost cannot tell who has paid, since it has one entry

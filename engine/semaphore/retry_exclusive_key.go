@@ -130,7 +130,9 @@ func (s *State) raiseFence(r *request) {
 	old := r.lease.Fence
 	oldCooling := r.coolingEntry()
 	s.fence++
-	s.unscheduleAndClone(r).Fence = s.fence
+	l := s.unscheduleAndClone(r)
+	l.FirstFence = cmp.Or(l.FirstFence, old)
+	l.Fence = s.fence
 	s.scheduleExpiry(r)
 	reindex := func(byFence *btree.Map[int64, *request]) {
 		if _, found := byFence.Delete(old); found {

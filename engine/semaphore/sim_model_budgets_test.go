@@ -370,9 +370,6 @@ func (b *book) correctCost(l *modelLease, charged, used map[string]int64, sure b
 		}
 		refund := float64(paid - cost)
 		surelyPaid, mayHavePaid := a.payers[l.request]
-		if l.wasTakenOver && !surelyPaid { // The lease's new fence hides its age.
-			mayHavePaid = true
-		}
 		debtMax := a.debtMaxOf(l.Holder)
 		switch {
 		case refund > 0 && !mayHavePaid:

@@ -73,8 +73,6 @@ type modelLease struct {
 	takenOver bool // Another call has asked for it, and is not answered yet.
 	frozen    bool // Its poller has come back while it must not be collected.
 
-	wasTakenOver bool // It got a new fence after its grant.
-
 	cancelledCall string // The lease has outlasted the cancel of this call, because another caller may have it.
 }
 
@@ -283,7 +281,6 @@ func (m *model) checkReplay(caller string, got *Lease) {
 	case !l.takenOver && got.Fence != l.Fence:
 		m.Fatalf("the repetition of %s got the fence %d, want %d as before", l.ID, got.Fence, l.Fence)
 	}
-	l.wasTakenOver = l.wasTakenOver || l.takenOver
 	l.takenOver = false
 	l.Fence = got.Fence
 	m.fence = max(m.fence, got.Fence)

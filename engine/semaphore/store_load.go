@@ -423,6 +423,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 	r.lease = &Lease{
 		ID:           r.id,
 		Fence:        record.Fence,
+		FirstFence:   record.FirstFence,
 		Holder:       record.Holder,
 		TTL:          record.TTL,
 		Granted:      record.Granted,

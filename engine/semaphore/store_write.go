@@ -126,7 +126,8 @@ type leaseRecord struct {
 
 	AwaitsUsage bool `json:"au,omitempty"`
 	// Date is request.grantDate.
-	Date int64 `json:"da,omitempty"`
+	Date       int64 `json:"da,omitempty"`
+	FirstFence int64 `json:"ff,omitempty"`
 
 	Call       string `json:"ca,omitempty"` // Call is left out if it equals the Key.
 	Attempt    uint32 `json:"at,omitempty"`
@@ -350,6 +351,7 @@ func (record *leaseRecord) set(r *request) {
 		return
 	}
 	record.Fence = l.Fence
+	record.FirstFence = l.FirstFence
 	record.Holder = l.Holder
 	record.TTL = l.TTL
 	record.Granted = l.Granted
