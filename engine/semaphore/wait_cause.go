@@ -74,6 +74,9 @@ func (s *State) checkDueCauses() {
 		return true
 	}
 	check.queued.Ascend(firstSemaphore, func(name string, sem *semaphore) bool {
+		if first := sem.firstCandidate(); first != nil && s.hasLostToken(first) { // No call announces a deleted token.
+			s.markPending(sem)
+		}
 		if sem.queue.present.Len() == 0 {
 			// No caller is listening here. The queue counts as one waiter, since there may be any number like it.
 			return take(sem, queueStart)
@@ -93,4 +96,5 @@ func (s *State) checkDueCauses() {
 		})
 		return check.nextSemaphore == ""
 	})
+	s.servePending()
 }
