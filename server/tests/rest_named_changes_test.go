@@ -50,6 +50,10 @@ func TestAnEditOfATenantsBudgetKeepsItsOtherBudgets(t *testing.T) {
 		"an undone edit":  {[]string{raise, `{"daily":null}`}, noEntry},
 		"a removed copy":  {[]string{raise, `{"monthly":null}`, raise}, "{" + raised + "}"},
 		"a named removal": {[]string{`{"daily":null,"monthly":{"quota":9,"per":"month"}}`}, `{"monthly":{"quota":9,"per":"month"}}`},
+		"an exemption from another budget": {
+			[]string{`{"daily":null,"calls":{"rate":"5/1m"}}`, `{"calls":null}`},
+			"{" + monthly + "}",
+		},
 		"a named zone": {
 			[]string{`{"daily":{"quota":50,"per":"day","zone":null}}`},
 			`{"daily":{"quota":50,"per":"day","counts":"monthly"},` + monthly + "}",

@@ -95,7 +95,13 @@ func inheritBudgets(own, common map[string]*Budget, named map[string]map[string]
 }
 
 // undoesEdit reports whether a patch has removed a budget of the entry had, and has left only copies of common in own.
+// A tenant that was exempt from a budget of common keeps its entry, because it would get that budget unasked.
 func undoesEdit(own, common map[string]*Budget, had map[string]semaphore.Budget) bool {
+	for name := range engineBudgets(common) {
+		if _, hadBudget := had[name]; !hadBudget {
+			return false
+		}
+	}
 	left := engineBudgets(own)
 	for name, b := range left {
 		if common[name] == nil || common[name].toEngine() != b {
