@@ -85,7 +85,7 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 	c := budget.Correction{
 		Grant:     g,
 		User:      l.Holder.Principal,
-		Guest:     l.Holder.Guest,
+		Guest:     !l.Holder.Trusted,
 		Charged:   p.Cost,
 		Used:      u.Used,
 		Refund:    refund,
@@ -101,6 +101,11 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 	s.correctShare(sem, l, p, c.Charged)
 	s.updateReservations(sem) // After a refund, the first waiter must reserve before any other queue is served.
 	s.markPending(sem)
+}
+
+// wasCharged reports whether a budget has paid for l, even a cost of 0. Only then can a report leave a debt.
+func (l *Lease) wasCharged() bool {
+	return slices.ContainsFunc(l.Permits, func(p Permits) bool { return len(p.Cost) > 0 })
 }
 
 // grant returns what tells a bucket whether it has paid for the lease of r.

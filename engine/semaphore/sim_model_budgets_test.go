@@ -79,7 +79,7 @@ func (a *account) debtMax() float64 {
 
 // debtMaxOf returns the largest debt that the report of a holder can leave.
 func (a *account) debtMaxOf(h Holder) float64 {
-	if h.Guest {
+	if !h.Trusted {
 		return cmp.Or(float64(a.DebtMax), a.capacity())
 	}
 	return a.debtMax()

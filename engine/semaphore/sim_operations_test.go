@@ -73,7 +73,7 @@ func (g *generator) newRequest(tenant string, cost int64) *modelRequest {
 	g.passTime(1)
 	return &modelRequest{Acquire: Acquire{
 		ID: g.newID(), Wait: WaitMax, Arrival: g.now, Told: Never, Cost: tokens(cost),
-		Holder: Holder{Principal: tenant, Guest: tenant == "2"}, Attributes: map[string]string{"tenant": tenant},
+		Holder: Holder{Principal: tenant, Trusted: tenant != "2"}, Attributes: map[string]string{"tenant": tenant},
 	}}
 }
 

@@ -68,7 +68,7 @@ type TrustedProxies []netip.Prefix
 // HolderOf returns who asks and from where, as lists of leases show it.
 func (t TrustedProxies) HolderOf(r *http.Request, who *auth.Principal, via string) engine.Holder {
 	return engine.Holder{
-		Principal: who.Name, Realm: who.Realm, Guest: who.IsGuest(), Address: t.AddressOf(r, who), Via: via,
+		Principal: who.Name, Realm: who.Realm, Trusted: !who.IsGuest(), Address: t.AddressOf(r, who), Via: via,
 	}
 }
 
