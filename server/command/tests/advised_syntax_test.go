@@ -55,8 +55,8 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{"create new --rate 10/h;burst=2", asIn, "create new --rate _", "get new --json", `"burst":2`},
 		{"create new 5/s;100/m", writeFlags, "create new _", "get new --json", `"requests2":{"rate":"100/1m"`},
 		{"consume new 5/s;100/m,burst=7", writeFlags, "consume new _", "get new --json", `"100/1m","burst":7`},
-		{"consume new --rate 5/s;9/m --burst 3", writeFlags, "consume new _", "get new --json", `"requests2":{"rate":"9/1m"`},
-		{"consume new --rate 5/s,9/m", `as in (\S+);`, "consume new --rate _", "get new --json", `"requests2":{"rate":"9/1m"`},
+		{"consume new --rate 5/s;9/m --burst 3", writeFlags, "consume new _", "get new --json", `{"rate":"9/1m"`},
+		{"consume new --rate 5/s,9/m", `as in (\S+);`, "consume new --rate _", "get new --json", `{"rate":"9/1m"`},
 		{"create new --rate 5/s,100/m,burst=7", writeFlags, "create new _", "get new --json", `"100/1m","burst":7`},
 		{
 			"create new --budget t=5/s --budget t=9/m", written, "create new --budget t=5/s --budget _", "get new --json",

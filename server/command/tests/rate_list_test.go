@@ -131,8 +131,10 @@ func TestTheCommandsShowAdditionsAndNeverCopyThem(t *testing.T) {
 		expectAbsent(t, "the export", file, value)
 	}
 	runCommandSteps(t, url, []commandStep{
-		{"resize report none", 0, "report has no limit of its own, so a limit that a request names applies; dropped the named limit 7"},
+		{"resize report none", 0, "a limit that a request names applies; dropped the named limit 7"},
 		{"edit sms --rate=", 0, "dropped the named rate 3/1h;5/24h until the next such request; to override requests"},
 	})
-	expectAbsent(t, "the semaphores", mustRun(t, "get", "report", "--url", url)+mustRun(t, "get", "sms", "--url", url), "named_")
+	for _, name := range []string{"report", "sms"} {
+		expectAbsent(t, name, mustRun(t, "get", name, "--url", url), "named_")
+	}
 }

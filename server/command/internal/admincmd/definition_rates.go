@@ -83,7 +83,7 @@ func (f definitionFields) expandRates(current map[string]client.Budget, keepsOth
 	}
 	budgets := f.object("budgets")
 	if _, twice := budgets[rateBudget]; twice {
-		return nil, errors.New("--rate sets the budget requests, which is set twice; put all its rates into --rate")
+		return nil, errors.New("requests is set twice; set each name once, and give --rate a list for several rates")
 	}
 	isSetByFlag := func(name string) bool {
 		_, isSet := budgets[name]
