@@ -55,22 +55,13 @@ func TestADefinitionThatAllowsMoreThanCallersHaveNamedWarns(t *testing.T) {
 		none        = "!allows more"
 	)
 	for _, c := range []struct{ file, command, want string }{
-		{
-			"templates: {r/*: {" + rate + "}}", "template put r/* --rate 50/s",
-			template + "removes the limit of 3 on r/both, removes the limit of 1 on r/lock\n",
-		},
-		{
-			"templates: {r/*: {limit: 2}}", "template put r/* 2",
-			template + "raises the limit of r/lock from 1 to 2, removes the rate of r/both\n",
-		},
-		{
-			"templates: {r/*: {limit: 1, " + quota + "}}", "template put r/* 1 --quota requests=50/day",
-			template + "removes the rate of r/both\n",
-		},
+		{"templates: {r/*: {" + rate + "}}", "template put r/* --rate 50/s", none},
+		{"templates: {r/*: {limit: 2}}", "template put r/* 2", template + "raises the limit of r/lock from 1 to 2\n"},
+		{"templates: {r/*: {limit: 1, " + quota + "}}", "template put r/* 1 --quota requests=50/day", none},
 		{"templates: {r/*: {limit: 1, " + rate + "}}", "template put r/* 1 --rate 50/s", none},
 		{"templates: {r/*x: {limit: 9}}", "template put r/*x 9", none},
 		{"semaphores: {r/lock: {limit: 2}}", "resize r/lock 2", declaration + "raises the limit of r/lock from 1 to 2\n"},
-		{"semaphores: {r/both: {limit: 3}}", "edit r/both --rate=", declaration + "removes the rate of r/both\n"},
+		{"semaphores: {r/both: {limit: 3}}", "edit r/both --rate=", none},
 		{"semaphores: {r/lock: {limit: 1, " + rate + "}}", "edit r/lock --rate 50/s", none},
 		{"semaphores: {r/new: {limit: 9}}", "create r/new 9", none},
 	} {
@@ -119,10 +110,10 @@ func TestANewTemplateFindsALockBehindManyOtherNames(t *testing.T) {
 		testenv.NoError(t, response.Body.Close())
 	}
 	s.expectOutput("acquire rz --limit 1 --ttl 1h")
-	const want = "it raises the limit of rz from 1 to 2, removes the rate of r0000, "
+	const want = "it raises the limit of rz from 1 to 2\n"
 
-	s.expectExit(0, "templates: {r*: {limit: 2}}", "import - --dry-run", want, "and 997 more")
-	s.expectOutput("template put r* 2", want, "and 997 more")
+	s.expectExit(0, "templates: {r*: {limit: 2}}", "import - --dry-run", want)
+	s.expectOutput("template put r* 2", want)
 }
 
 // The limit of 5 is the operator's own, so restoring it would give the callers' lock more holders.
@@ -260,12 +251,12 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 // Callers have named the limit 1 and a rate for db. The last command of each case is checked.
 func TestTheWarningsAboutCallersComeOnlyWhereTheyAreTrue(t *testing.T) {
 	t.Parallel()
-	const removesRate, handBack = "removes the rate of db", "to hand it back"
+	const raisesLimit, handBack = "raises the limit of db from 1 to 2", "to hand it back"
 	const liftsLimits = "any limit that callers pass"
 	for name, c := range map[string]struct{ commands, want string }{
-		"another budget counts the requests": {"template put d* 1 --budget n=5/s,counts=requests", "!" + removesRate},
-		"the budget counts another cost":     {"template put d* 1 --budget requests=5/s,counts=tokens", removesRate},
-		"a trial has its own warning":        {"edit db 9 --observe-only", "!allows more"},
+		"a declaration raises an added limit": {"template put d* --rate 5/s; resize db 2", raisesLimit},
+		"a template raises an added limit":    {"template put d* --rate 5/s; template put db* 2", raisesLimit},
+		"a trial has its own warning":         {"edit db 9 --observe-only", "!allows more"},
 		"a deleted trial is not the callers'": {
 			"template put d* 1 --observe-only; template rm d* --yes; template put db* 9", "!allows more",
 		},

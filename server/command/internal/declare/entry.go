@@ -215,8 +215,7 @@ func callerLimits(ctx context.Context, c *client.Client, pattern string) map[str
 }
 
 func namedOf(d *client.Definition) lint.Named {
-	_, hasRate := d.Lists().Budgets["requests"]
-	return lint.Named{Limit: d.Limit, HasRate: hasRate}
+	return lint.Named{Limit: d.Limit}
 }
 
 // TemplateFor returns the template that defines a name unless it is declared, or nil.
