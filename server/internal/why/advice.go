@@ -88,10 +88,21 @@ func (r *reader) commandsFor(id string) (sentences []string) {
 	return append(sentences, fmt.Sprintf("To remove the request, run `%s`.", remove))
 }
 
+// unadopted is lint.UnadoptedOf for a result of reader.semaphore. Its advice concerns the operator's definition, so a
+// semaphore with additions is read again.
+func (r *reader) unadopted(sem *engine.Semaphore) *lint.Unadopted {
+	if sem.Status.NamedByWaiters != nil && sem.Status.Named != nil {
+		plain, err := r.source.Semaphore(r.ctx, sem.Name)
+		r.recordError(err)
+		sem = &plain
+	}
+	return lint.UnadoptedOf(sem)
+}
+
 // explainUnadopted says what the waiters name if their semaphore has kept another limit or rate. The commands are not
 // Actions, since they may raise a limit to whatever a caller has named.
 func (r *reader) explainUnadopted(f *finding) {
-	u := lint.UnadoptedOf(f.sem)
+	u := r.unadopted(f.sem)
 	if u == nil {
 		return
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/internal/cmdline"
-	"github.com/permitd/permitd/server/internal/lint"
 )
 
 // finding is a Step that is being built, with what the reader has looked up for it.
@@ -249,7 +248,7 @@ func (r *reader) explainReserved(f *finding) {
 func (r *reader) explainBudget(f *finding) {
 	f.sayBudget()
 	// A refill helps only briefly if the rate itself is left over from an incident.
-	if u := lint.UnadoptedOf(f.sem); u == nil || !u.RateDiffers || u.Commands == nil {
+	if u := r.unadopted(f.sem); u == nil || !u.RateDiffers || u.Commands == nil {
 		r.offerRefill(f, f.Budget, f.Share, f.waiter.OwnBudget)
 	}
 	if f.waiter.ReservedFor != "" {
