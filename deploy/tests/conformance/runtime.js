@@ -61,7 +61,7 @@ const cases = {
       await assert.rejects(permits.acquire("gpu", request), /TypeError|RangeError/)
     }
     const lease = await first
-    for (const request of [{attributes: {tenant: 7}}, {limt: 1}]) await assert.rejects(permits.acquire("gpu", request), Problem)
+    await assert.rejects(permits.acquire("gpu", {attributes: {tenant: 7}}), Problem)
     assert.throws(() => permits.watch("x".repeat(70_000), () => {}), RangeError)
     for (const tokens of [-1, 1.5, undefined, 2 ** 60]) assert.throws(() => lease.settle({tokens}), RangeError)
     assert.throws(() => lease.backoff("soon"), TypeError)
@@ -299,7 +299,7 @@ const cases = {
     const done = () => {}
     // These are the arguments of listeners: for a DOM event, a signal, a child's exit, an error and a framework's hook.
     for (const args of [[new Event("abort")], ["SIGTERM", 15], [0, null], [new Error("failed")], [{}, done]]) {
-      const client = new Permitd(url, {token, nameInOurConfig: "gpu"})
+      const client = new Permitd(url, {token, nameInOurConfig: undefined})
       const lease = await client.acquire("gpu", {limit: 1, cost: undefined})
       await lease.release.bind(lease)(...args)
       await client.close.bind(client)(...args)
@@ -309,34 +309,44 @@ const cases = {
     assert.deepEqual(warnings, [])
   },
 
-  async testOptionsThatAreNoObjectAndACallbackAreLoggedOnce() {
+  async testArgumentsThatWouldHaveNoEffectAreRefused() {
     const work = () => {}
-    const ignored = () => warnings.splice(0).filter(text => text.includes(" ignores "))
-    await permits.holding("gpu", {limit: 100}, work)
+    const lease = await permits.acquire("gpu", {limit: 100})
     await permits.consume("gpu", null)
-    assert.deepEqual(ignored(), [])
-    for (const [want, mistake] of [
-      [/consume ignores its options.*cost/, client => client.consume("gpu", 50)],
-      [/consume ignores its options/, client => client.consume("gpu", new Map([["wait", 5]]))],
-      [/consume ignores the function/, client => client.consume("gpu", {}, work)],
-      [/acquire ignores its options/, client => client.acquire("gpu", work)],
-      [/acquire ignores its options/, client => client.acquire("gpu", new AbortController().signal)],
-      [/acquire ignores its options/, client => client.holding("gpu", 2, work)],
-      [/acquire ignores the function/, client => client.acquire("gpu", {}, work)],
-      [/release ignores the function/, client => client.holding("gpu", lease => lease.release(work))],
-      [/close ignores the function/, client => client.close(work)],
+    for (const [message, mistake] of [
+      [/options of consume must be an object with.*cost/, () => permits.consume("gpu", 50)],
+      [/options of consume must be an object/, () => permits.consume("gpu", new Map([["wait", 5]]))],
+      [/consume takes no function/, () => permits.consume("gpu", {}, work)],
+      [/options of acquire must be an object with permits/, () => permits.acquire("gpu", 2)],
+      [/options of acquire must be an object/, () => permits.acquire("gpu", work)],
+      [/options of acquire must be an object/, () => permits.acquire("gpu", new AbortController().signal)],
+      [/options of acquire must be an object/, () => permits.holding("gpu", 2, work)],
+      [/acquire takes no function/, () => permits.acquire("gpu", {}, work)],
+      [/acquire takes no on_waiting, only.*onWaiting/, () => permits.acquire("gpu", {on_waiting: work})],
+      [/acquire takes no supersede_holders/, () => permits.acquire("gpu", {supersede_holders: true})],
+      [/release takes no options/, () => lease.release({used: {tokens: 5}})],
     ]) {
-      const client = new Permitd(url, {token})
-      await mistake(client)
-      await mistake(client)
-      await client.close()
-      const got = ignored()
-      assert.equal(got.length, 1, `${mistake} logged: ${got}`)
-      assert.match(got[0], want)
+      await assert.rejects(mistake(), {name: "TypeError", message})
     }
-    new Permitd(url, token)
-    const got = ignored()
-    assert.ok(got.length === 1 && !got[0].includes(token), `got ${got}, want one warning without the token`)
+    assert.throws(() => new Permitd(url, {timeout: 5}), /new Permitd takes no timeout/)
+    assert.throws(() => new Permitd(url, token), error => error instanceof TypeError && !error.message.includes(token))
+    await lease.release()
+  },
+
+  async testEveryDeclaredOptionIsKnown() {
+    const types = readFileSync("../../../web/static/permitd.d.ts", "utf8")
+    const declared = types.match(/^export interface \w*Request [^]*?^}/gm).join().match(/(?<=^ {2})\w+(?=\?:)/gm)
+    const {message} = await permits.acquire("gpu", {misspelt: true}).catch(error => error)
+    const known = message.split("only ")[1].split(", ")
+    assert.ok(declared.includes("onWaiting"), `permitd.d.ts seems to declare only ${declared}`)
+    assert.deepEqual(declared.filter(name => !known.includes(name)), [])
+  },
+
+  async testACallbackOfReleaseOrCloseIsLoggedOnce() {
+    const callback = () => {}
+    for (let i = 0; i < 2; i++) await permits.holding("gpu", {limit: 1}, lease => lease.release(callback))
+    await permits.close(callback)
+    assert.deepEqual(warnings.map(text => text.match(/(\w+) ignores the function/)?.[1]), ["release", "close"])
   },
 
   async testHoldingRefusesAGenerator() {
@@ -385,7 +395,7 @@ const cases = {
   async testTheOptionThatARefusalAdvisesTakesEffect() {
     const options = {limit: 1, supersede: "deploy", wait: patience}
     const refusal = await permits.acquire("gpu", {...options, supersedeHolder: true}).catch(error => error)
-    const [advised] = refusal.detail.split("known:")[1].match(/supersede\w+/)
+    const [advised] = refusal.message.split("only")[1].match(/supersede\w+/)
     const held = await permits.acquire("gpu", options)
     held.signal.addEventListener("abort", () => held.release().catch(() => {}))
     await permits.holding("gpu", {...options, [advised]: true}, () => {})
