@@ -22,6 +22,8 @@ const attemptTimeMin = 250
 const probeInterval = 250
 // After a disconnect, a handler keeps its permit for at most this long.
 const handlerTimeMax = 30_000
+// Without a response, the program must await admit at the latest this long after its verdict.
+const awaitTimeMax = 5000
 
 const semaphoreBytesMax = 200
 const hashLength = 16
@@ -129,8 +131,9 @@ export class Limiter {
       const {response, ...overrides} = checkedOptions(options, "admit", ["response"])
       return this.#admit(user, overrides, response)
     }
-    return expectAwait(admit(), () => {
-      this.#shared.warnOnce("await", "limits nothing where admit is called without await, because the handler goes on")
+    const reply = /** @type {Response} */ (options?.response)
+    return expectAwait(admit(), reply?.raw ?? reply, () => {
+      this.#shared.warnOnce("await", "cuts off a response, because admit was called without await")
     })
   }
 
@@ -351,25 +354,36 @@ const asError = thrown => thrown && typeof thrown === "object"
   : new Error(`the function that names the user has thrown ${String(thrown)}`)
 
 /**
- * Returns a promise that settles as the given one does. It calls onUnawaited if nobody waits for it by then.
+ * Returns a promise that settles as the verdict does, and keeps a missing await from lifting the limit. A response that
+ * begins before anybody waits for the promise is cut off. Without such a response, the mistake becomes an unhandled
+ * rejection at the first request, and not only at the first refusal.
  * @template T
- * @param {Promise<T>} promise
- * @param {() => void} onUnawaited
+ * @param {Promise<T>} verdict
+ * @param {Response} response may be undefined.
+ * @param {() => void} onCutOff
  * @returns {Promise<T>}
  */
-function expectAwait(promise, onUnawaited) {
-  const observed = new ObservedPromise((resolve, reject) => {
-    promise.then(value => settle(resolve, value), error => settle(reject, error))
-  })
-  /** @type {(finish: (result: any) => void, result: unknown) => void} */
-  const settle = (finish, result) => {
-    if (observed.isAwaited) return finish(result)
-    // An await takes a few microtasks to call then. The warning must precede a rejection, which ends the process.
-    setImmediate(() => {
-      if (!observed.isAwaited) onUnawaited()
-      finish(result)
-    })
+function expectAwait(verdict, response, onCutOff) {
+  const observed = new ObservedPromise((resolve, reject) => verdict.then(resolve, reject))
+  const canCutOff = Boolean(response?.writeHead) && !response.headersSent
+  // Both write and end call writeHead, but Deno throws if the response is destroyed that late.
+  for (const name of canCutOff ? ["writeHead", "write", "end"] : []) {
+    const send = response[name]
+    response[name] = (/** @type {unknown[]} */ ...args) => {
+      if (!observed.isAwaited) {
+        onCutOff()
+        response.destroy()
+      }
+      return send.apply(response, args)
+    }
   }
+  const check = async () => {
+    if (observed.isAwaited || canCutOff) return
+    await sleepInBackground(awaitTimeMax)
+    if (!observed.isAwaited) throw new TypeError("admit was called without await, so it limits nothing")
+  }
+  // This handler does not count as waiting. It keeps a refusal that is awaited late from ending the process.
+  Promise.prototype.then.call(observed, check, check)
   return observed
 }
 

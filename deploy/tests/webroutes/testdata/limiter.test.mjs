@@ -106,21 +106,45 @@ test("an undefined option of a call leaves the limiter's in place", async t => {
   assert.match(headers.RateLimit, /^"requests";a=6;/)
 })
 
-test("an admit without await is logged once, and other ways to wait are not", async t => {
+test("a response is cut off if nobody awaits its admit", async t => {
   const warnings = recordWarnings(t)
-  const limiter = new Limiter(newClient(t), "await", {...hourly, rate: "100/h"})
-  await limiter.admit("anna")
-  await Promise.all([limiter.admit("anna"), limiter.admit("ben").finally(() => {})])
-  await assert.rejects(async () => await limiter.admit(""), TypeError)
-  assert.deepEqual(warnings(), [])
+  const limiter = new Limiter(newClient(t), "await", hourly)
+  const url = await serve(t, (request, response) => {
+    limiter.admit("anna", {response})
+    response.end("found")
+  })
 
-  limiter.admit("anna")
-  limiter.admit("anna")
-  await limiter.admit("anna")
-  await new Promise(setImmediate)
+  for (let i = 0; i < 3; i++) await assert.rejects(fetch(url), /fetch failed/)
 
+  await assert.rejects(limiter.admit("anna"), {status: 429}) // The unawaited refusals have not ended the process.
   assert.equal(warnings().length, 1)
-  assert.match(warnings()[0], /the limiter await limits nothing where admit is called without await/)
+  assert.match(warnings()[0], /the limiter await cuts off a response, because admit was called without await/)
+})
+
+test("an admit may be awaited late, or only caught", async t => {
+  const limiter = new Limiter(newClient(t), "awaited-late", hourly)
+  const url = await serve(t, async (request, response) => {
+    const admission = limiter.admit("anna", {response})
+    await limiter.admit("anna", {cost: {requests: 0}}).catch(() => {})
+    limiter.admit("ben", {response}).catch(() => {})
+    await admission.catch(refused => response.statusCode = refused.status)
+    response.end()
+  })
+
+  assert.deepEqual([(await fetch(url)).status, (await fetch(url)).status], [200, 429])
+})
+
+test("without a response, an admit that nobody awaits ends the process", () => {
+  const program = `
+    import {Limiter} from "${import.meta.resolve("../../../../web/static/limiter.js")}"
+    import {Permitd} from "${import.meta.resolve("../../../../web/static/permitd.js")}"
+    new Limiter(new Permitd(), "unawaited", {rate: "100/h"}).admit("anna")
+    setTimeout(() => {}, ${patience})`
+
+  const {status, stderr} = spawnSync(process.execPath, ["--input-type=module", "--eval", program], {encoding: "utf8"})
+
+  assert.equal(status, 1)
+  assert.match(stderr, /TypeError: admit was called without await/)
 })
 
 test("a budget that is only observed is in no header", async t => {
