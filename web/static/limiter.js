@@ -530,8 +530,8 @@ function watchWait(response, unavailableAfter) {
   const noteSilence = () => {
     if (silence) return
     silentSince = performance.now()
-    // If a handler has blocked the event loop, the answer may have arrived. Node reads it before an immediate.
-    silence = setTimeout(() => setImmediate(() => {
+    // If a handler has blocked the event loop, the answer may have arrived. Bun reads it before a second immediate.
+    silence = setTimeout(() => setImmediate(setImmediate, () => {
       if (silence) controller.abort(Object.assign(new Error("no server answers"), {kind: "unavailable"}))
     }), unavailableAfter)
   }

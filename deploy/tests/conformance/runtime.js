@@ -3,11 +3,12 @@ import assert from "node:assert/strict"
 import {execFileSync} from "node:child_process"
 import {once} from "node:events"
 import {readFileSync} from "node:fs"
-import {createServer} from "node:net"
+import {connect, createServer} from "node:net"
 import os from "node:os"
 import {mock} from "node:test"
 import {setImmediate, setTimeout as sleep} from "node:timers/promises"
 import {runInNewContext} from "node:vm"
+import {Limiter} from "../../../web/static/limiter.js"
 import {ErrorKind, isUnavailable, Lease, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
 
 const {URL: url, TOKEN: token, DEAD_URL, PERMITD, SERVER_PID} = process.env
@@ -28,6 +29,19 @@ async function freezeServer() {
   for (const deadline = Date.now() + patience; !status().includes(") T "); await sleep(10)) { // until then it still answers
     assert.ok(Date.now() < deadline, `the server does not stop: ${status()}`)
   }
+}
+
+// inReadCallback returns while the runtime handles a socket's data, which is where a web server's handler runs.
+async function inReadCallback() {
+  const server = createServer().listen(0, "127.0.0.1")
+  await once(server, "listening")
+  const caller = connect(server.address().port, "127.0.0.1")
+  const [socket] = await once(server, "connection")
+  caller.write("request")
+  await once(socket, "data")
+  caller.destroy()
+  socket.destroy()
+  server.close()
 }
 
 // inStore wraps an object, and all objects that are read from it, as a reactive store does.
@@ -415,6 +429,25 @@ const cases = {
 
   async testABooleanOrAnEndlessNumberIsNoDuration() {
     for (const wait of [true, "1".repeat(1_000_000)]) await assert.rejects(permits.acquire("gpu", {wait}), /is not a duration/)
+  },
+
+  // runtime_test.go runs this case in Bun too, which can run an immediate before it reads.
+  async testAnAnswerThatArrivesWhileTheLoopIsBlockedIsNoOutage() {
+    await permits.acquire("gpu", {limit: 1}) // The lease keeps the connection open.
+    await permits.consume("search/anna", {rate: "1/h"})
+    const limiter = new Limiter(permits, "search", {rate: "1/h", wait: 1, unavailableAfter: 3000, failOpen: true})
+    await freezeServer()
+    const answers = Promise.allSettled([permits.consume("search/anna", {timeout: 3000}), limiter.admit("anna")])
+    await setImmediate() // The limiter sends its call in an immediate.
+    await inReadCallback()
+
+    process.kill(Number(SERVER_PID), "SIGCONT")
+    execFileSync("sleep", ["3.1"])
+    execFileSync(PERMITD, ["ls", "--url", url, "--token", token], {stdio: "ignore"}) // By now the server has answered.
+
+    const [consumed, admitted] = await answers
+    assert.deepEqual([consumed.reason?.kind, admitted.reason?.status], ["no_permit", 429])
+    await permits.close()
   },
 
   async testAnOutageIsLoggedOnce() {

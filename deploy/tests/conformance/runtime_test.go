@@ -59,6 +59,14 @@ func TestClientsFitTheirRuntime(t *testing.T) {
 	}
 }
 
+func TestBunReadsAnAnswerBeforeItsTimeoutEnds(t *testing.T) {
+	t.Parallel()
+	s := start(t, "--data", ":memory:")
+	env := []string{"URL=" + s.url, "TOKEN=", "PERMITD=" + current, fmt.Sprint("SERVER_PID=", s.process.PID())}
+	succeeds(t, "", env, "../../clients/.venv/node_modules/.bin/bun", "runtime.js",
+		"testAnAnswerThatArrivesWhileTheLoopIsBlockedIsNoOutage")
+}
+
 // A dependency's undici replaces the objects with which Node's own fetch and WebSocket connect. Which ones it replaces
 // depends on whether Node has made its own by then.
 func TestNodeTrustsItsCAFileInAProgramThatImportsUndici(t *testing.T) {
