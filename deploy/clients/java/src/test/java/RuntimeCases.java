@@ -28,10 +28,12 @@ import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.logging.Logger;
 import java.util.stream.Stream;
@@ -69,6 +71,9 @@ final class RuntimeCases {
         aCancelAtTheGrantLeaksNothing();
         aTimeoutOnADerivedStageEndsTheWait();
         aGrantDuringTheCallbacksOfACancelledStageIsUndone();
+        aChainThatIsGivenUpClosesItsLeaseWhenTheWorkEnds();
+        aLeaseWhoseOnlyStageIsSkippedIsClosed();
+        aSkippedStageLeavesTheLeaseToAnotherStage();
         callbacksMayBlockAndThrow();
         aLossIsSignalledAndThrown();
         onLostIsDoneOnceTheLeaseIsLost();
@@ -291,6 +296,57 @@ final class RuntimeCases {
             }
             return future.isCancelled();
         });
+    }
+
+    static void aChainThatIsGivenUpClosesItsLeaseWhenTheWorkEnds() throws Exception {
+        RemoteSemaphore s = declare("chains", 1);
+        List<Consumer<CompletableFuture<?>>> waysToGiveUp =
+                List.of(chain -> chain.cancel(true), chain -> chain.orTimeout(1, TimeUnit.MILLISECONDS));
+        for (Consumer<CompletableFuture<?>> giveUp : waysToGiveUp) {
+            CompletableFuture<Lease> held = new CompletableFuture<>();
+            CompletableFuture<Void> work = new CompletableFuture<>();
+            CompletableFuture<Void> chain = s.acquireAsync()
+                    .thenCompose(lease -> {
+                        held.complete(lease);
+                        return work;
+                    })
+                    .whenComplete((result, error) -> held.join().close());
+            held.join();
+
+            giveUp.accept(chain);
+            thrown(RuntimeException.class, chain::join);
+
+            assert s.tryAcquire().isEmpty() : "the lease has ended before the work";
+            work.complete(null);
+            s.tryAcquire(LONG).orElseThrow().close();
+        }
+    }
+
+    static void aLeaseWhoseOnlyStageIsSkippedIsClosed() throws Exception {
+        RemoteSemaphore s = declare("skipped", 1);
+        CompletableFuture<Runnable> queuedTask = new CompletableFuture<>();
+        CompletableFuture<Void> stage = s.acquireAsync().thenAcceptAsync(Lease::close, queuedTask::complete);
+        queuedTask.join();
+
+        stage.cancel(true);
+        s.tryAcquire(LONG).orElseThrow().close();
+
+        CompletableFuture<Void> rejected = s.tryAcquireAsync(LONG).thenAcceptAsync(Optional::orElseThrow, task -> {
+            throw new RejectedExecutionException();
+        });
+        thrown(RuntimeException.class, rejected::join);
+        s.tryAcquire(LONG).orElseThrow().close();
+    }
+
+    static void aSkippedStageLeavesTheLeaseToAnotherStage() throws Exception {
+        RemoteSemaphore s = declare("two-stages", 1);
+        CompletableFuture<Lease> acquired = s.acquireAsync();
+        Lease lease = acquired.thenApply(granted -> granted).join();
+
+        acquired.thenAcceptAsync(Lease::close, task -> {}).cancel(true);
+
+        assert s.tryAcquire().isEmpty() : "the lease of the other stage has ended";
+        lease.close();
     }
 
     /**

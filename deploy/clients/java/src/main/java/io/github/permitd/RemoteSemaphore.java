@@ -368,8 +368,8 @@ public final class RemoteSemaphore {
      */
     private <R, T> CompletableFuture<T> submit(Class<R> type, Request request, Function<R, T> wrap, T noPermit) {
         CompletableFuture<R> result = channel.submit(type, name, request);
-        Futures.Cancelling<T> future = new Futures.Cancelling<>(null);
-        future.whenComplete((value, error) -> {
+        Futures.Cancelling<T> future = new Futures.Cancelling<>(RemoteSemaphore::discard);
+        future.onEnd((value, error) -> {
             result.cancel(false);
             if (error != null) {
                 // The program may close the client next, before the pool gets to discard a grant.
@@ -393,6 +393,8 @@ public final class RemoteSemaphore {
     private static void discard(Object result) {
         if (result instanceof Lease lease) {
             lease.releaseUnused();
+        } else if (result instanceof Optional<?> tried) {
+            tried.ifPresent(RemoteSemaphore::discard);
         }
     }
 }
