@@ -7,6 +7,7 @@ import {connect, createServer} from "node:net"
 import os from "node:os"
 import {mock} from "node:test"
 import {setImmediate, setTimeout as sleep} from "node:timers/promises"
+import {inspect} from "node:util"
 import {runInNewContext} from "node:vm"
 import {Limiter} from "../../../web/static/limiter.js"
 import {ErrorKind, isUnavailable, Lease, LostError, Permitd, Problem} from "../../../web/static/permitd.js"
@@ -361,6 +362,16 @@ const cases = {
     for (let i = 0; i < 2; i++) await permits.holding("gpu", {limit: 1}, lease => lease.release(callback))
     await permits.close(callback)
     assert.deepEqual(warnings.map(text => text.match(/(\w+) ignores the function/)?.[1]), ["release", "close"])
+  },
+
+  async testAPrintedLeaseShowsNoSecret() {
+    const parse = mock.method(JSON, "parse")
+    const lease = await permits.acquire("gpu", {limit: 1})
+    const {lease: secret} = parse.mock.calls.map(call => call.result).find(message => message?.type === "granted")
+    for (const text of [inspect(lease, {depth: Infinity, showHidden: true}), JSON.stringify(lease)]) {
+      assert.ok(text.includes(lease.id) && !text.includes(secret), `got ${text}, want the id and no secret`)
+    }
+    await lease.release()
   },
 
   async testHoldingRefusesAGenerator() {

@@ -903,6 +903,12 @@ def test_a_wrong_argument_is_refused_and_a_needless_one_is_not_logged() -> None:
     check.assertEqual([call for call in warn.call_args_list if "ignored" in str(call)], [])
 
 
+def test_a_printed_lease_shows_no_secret() -> None:
+    with permits.acquire("gpu", limit=1) as lease:
+        check.assertNotIn(lease._asked.grant["lease"], f"{lease} {lease!r} {vars(lease)}")
+        check.assertRaises((TypeError, AttributeError, pickle.PicklingError), pickle.dumps, lease)
+
+
 def test_a_tick_skips_idle_leases():
     channel, connection = permitd._channel.Channel, permitd._connection.Connection
     with (
