@@ -106,7 +106,8 @@ func TestTheLivenessProbeAndTheWatchdogFailWhileTheLoopHangs(t *testing.T) {
 		output.stuck.Store(true)
 		readLog := sync.OnceFunc(func() { close(output.unstuck) })
 		defer readLog() // After a failure, the shutdown would otherwise wait for the loop.
-		work.Go(func() { s.DoRequest("POST", "/v1/release", "used.tokens=1000&lease="+lease) })
+		// The loop logs this report, because it exceeds the cap of the debt.
+		work.Go(func() { s.DoRequest("POST", "/v1/release", "used.tokens=1000000&lease="+lease) })
 
 		expectProbes("at first", http.StatusOK, 1)
 		time.Sleep(16 * time.Second)
