@@ -93,9 +93,8 @@ func (s *State) mayAdopt(sem *semaphore, a *Acquire) bool {
 	if (busy && (raisesLimit || removesRate)) || (removesRate && sem.budgets.FullAt() > s.now) {
 		return false
 	}
-	user := a.Holder.Principal
-	countsAlready := user == sem.creator && (sem.def.HasBudgets() || sem.hasAddedRates()) // The user gets no further name with a rate.
-	return countsAlready || s.admitRate(a, sem.name) == nil
+	isInUsersRateRoom := a.Holder.Principal == sem.creator && (sem.def.HasBudgets() || sem.hasAddedRates())
+	return isInUsersRateRoom || s.admitRate(a, sem.name) == nil
 }
 
 // contradictsAdditions reports whether an adoption by a would change what requests have added to sem, or its owner.

@@ -103,13 +103,17 @@ func (sem *semaphore) hasOnlyQuickRates() bool {
 	return sem.hasCallersRate()
 }
 
-// mayOverflow reports whether sem is a preview that has only quick rates, or whose name was forgotten lately.
+// mayOverflow reports whether sem is a preview that has only quick rates, or whose name was forgotten lately. A name of
+// a template stays in memory after its added rates have expired, and may overflow then too.
 func (s *State) mayOverflow(sem *semaphore) bool {
-	return !sem.wasAdded() && (sem.hasOnlyQuickRates() || s.isFormerName(sem.name))
+	if sem.wasAdded() {
+		return sem.template != ""
+	}
+	return sem.hasOnlyQuickRates() || s.isFormerName(sem.name)
 }
 
-// makeRoomForRate is admitRate, but first forgets idle names of the same user while the room is full. If sem is a
-// preview that gets in only as overflow, makeRoomForRate marks it so.
+// makeRoomForRate is admitRate, but first forgets idle names of the same user while the room is full. It notes in sem
+// whether sem gets in only as overflow.
 func (s *State) makeRoomForRate(a *Acquire, sem *semaphore) *Error {
 	if a.Rate == nil {
 		return nil
@@ -123,8 +127,8 @@ func (s *State) makeRoomForRate(a *Acquire, sem *semaphore) *Error {
 		s.drop(idle)
 	}
 	err := s.admitRate(a, sem.name)
-	if err != nil && s.mayOverflow(sem) && s.fitsRateReserve(routeOf(user, sem.name, true /* isOverflow */)) {
-		sem.isOverflow = true
+	sem.isOverflow = err != nil && s.mayOverflow(sem) && s.fitsRateReserve(routeOf(user, sem.name, true /* isOverflow */))
+	if sem.isOverflow {
 		return nil
 	}
 	return err
@@ -146,7 +150,7 @@ func (s *State) admitRate(a *Acquire, name string) *Error {
 	return &Error{
 		Kind: ErrTooMany.Kind,
 		Detail: "your user's names with a rate fill half of the room for semaphores, " +
-			"so no further name can get a rate; many names need a template, see /docs/semaphores#templates",
+			"so no further name can get a rate; many names need a template with a rate, see /docs/semaphores#templates",
 	}
 }
 

@@ -102,6 +102,22 @@ func TestACrowdThatAddsRatesToATemplateHarmsOnlyItsOwnNewNames(t *testing.T) {
 	takeAudited(w, w.state, w.records)
 }
 
+// After a short pause, the name of a template is still in memory, but has lost its added rate.
+func TestAUserWhoseAddedRateHasExpiredGetsInBesideACrowd(t *testing.T) {
+	for _, rate := range []Budget{tenASecond, tenAMinute} {
+		w := newWorkload(t)
+		w.define("login/*", Definition{Limit: 2})
+		w.visit("login/user", 20, naming(rate))
+		w.run(2 * time.Minute)
+		w.failover()
+
+		w.expectGrants("the crowd", w.visit("login/new", 600, naming(threeAnHour)), 500)
+
+		w.expectGrants("the users", w.visit("login/user", 20, naming(rate)), 20)
+		takeAudited(w, w.state, w.records)
+	}
+}
+
 func TestAnOverflowNameKeepsItsBalanceAndItsLease(t *testing.T) {
 	w := newWorkloadWithRoomFor(t, 100)
 	w.visit("api/crowd", 100, naming(threeAnHour))
@@ -285,6 +301,9 @@ func TestCrowdsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
 		for i, path := range []string{"api/", "api/login/", "search/"} {
 			r := modelRoute{path: path, limit: pick(random, 0, 2), crowded: i == 0}
 			r.rate = pick(random, tenASecond, tenAMinute, Budget{Amount: 30, Per: time.Hour})
+			if r.rate != tenASecond && random.oneIn(2) { // The rate is then an addition, and no new name overflows.
+				m.define(path+"*", Definition{Limit: 2})
+			}
 			for user := range 4 {
 				m.startUser(r, fmt.Sprint("steady", user), 20*time.Second)
 				m.startUser(r, fmt.Sprint("pausing", user), 4*time.Minute)
