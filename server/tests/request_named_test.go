@@ -64,6 +64,21 @@ func TestAPatchThatRemovesASettingDropsWhatCallersHaveNamed(t *testing.T) {
 	}
 }
 
+// The rate of a waiter replaces that of the operator. Dropping it in the same patch would hand out a second burst.
+func TestAPatchThatRemovesTheOperatorsRateHoldsWaitersToTheirOwn(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		s.operate(201, "PUT", db, `{"budgets":{"requests":{"rate":"1/day"}}}`)
+		s.consume(200, "")
+		for _, key := range []string{"a", "b", "c"} {
+			s.ExpectStatus(423, "POST", db+"/acquire", "rate=1/h&wait=0&stay=20s&key="+key, apitest.CI)
+		}
+
+		s.operate(200, "PATCH", db, `{"budgets":{"requests":null}}`)
+
+		s.expectDB(`"named":{"rate":"1/1h"}`, `"in_use":1,`, `"waiting":2,`)
+	})
+}
+
 func TestARequestForSeveralNamesIsWarnedIfItsLimitAppliesNowhere(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		s.operate(201, "PUT", db, onlyARate)
