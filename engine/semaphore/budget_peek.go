@@ -83,8 +83,11 @@ func (s *State) withRatesOf(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 		return sem, nil
 	}
 	rates, _, err := s.planRates(sem, a)
+	if err != nil && !a.Refill { // A refill has passed its own check, which a name without a rate always does.
+		return nil, err
+	}
 	if rates == nil {
-		return sem, err
+		return sem, nil
 	}
 	if !sem.definedByCallers() {
 		preview := new(*sem)
