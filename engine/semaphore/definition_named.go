@@ -202,9 +202,20 @@ func (s *State) redefineByOperator(sem *semaphore, d Definition, n Named) {
 	case n.Limit == 0 && (sem.hasAddedLimit() || !takesLimit(&sem.def)):
 		if r := sem.queue.lastWaiter(sem.queue.len(), func(w *waiter) bool { return s.addsLimitTo(sem, w.r) }); r != nil {
 			n.Limit = r.waiter.limit
+			s.rejectOtherLimits(sem, n.Limit)
 		}
 	}
 	s.redefineWith(sem, d, s.newAdditions(sem, &d, n, old))
+}
+
+// rejectOtherLimits rejects the waiters for several semaphores that would add another limit to sem. Only an equal added
+// limit binds such a request (bondsOf), so they would all be granted together.
+func (s *State) rejectOtherLimits(sem *semaphore, limit int) {
+	for _, e := range sem.queue.list(sem.queue.len()) {
+		if r := e.r; len(r.semaphores) > 1 && r.waiter.limit != limit && s.addsLimitTo(sem, r) {
+			s.reject(r, limitMismatchError(sem, limit, r.waiter.limit))
+		}
+	}
 }
 
 // DropNamed makes a semaphore forget the limit, the rates or both that requests have added, and returns it. Those of
