@@ -79,6 +79,7 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{"acquire new=2/s", writeFlags, "acquire new _", "get new --json", `"rate":"2/1s"`},
 		{"acquire new --limit 2/s", writeFlags, "acquire new _", "get new --json", `"rate":"2/1s"`},
 		{consumeNew + " rate=10/h&burst=2", asIn, consumeNew + " rate=_", "get new --json", `"burst":2`},
+		{consumeNew + ` {"rate":["10/s","99/day"]}`, suchAs, consumeNew + ` {"rate":"_"}`, "get new --json", `"99/24h"`},
 		{consumeNew + ` {"rate":10}`, suchAs, consumeNew + ` {"rate":"_"}`, "get new --json", `"rate":"10/1s"`},
 		{"PATCH /v1/semaphores/gpu limit=2/s", `with (\S+) sets`, "PATCH /v1/semaphores/gpu _", "get gpu --json", `"rate"`},
 		{"PUT /v1/templates/n* rate=2/s", `with (\S+) sets`, "PUT /v1/templates/n* _", "get new --json", `"rate"`},

@@ -38,8 +38,13 @@ func unknownField(field string, t reflect.Type, object []byte) error {
 func meantRate(object []byte) string {
 	var given struct{ Rate, Limit, Burst, Per, Period, Window jsontext.Value }
 	_ = json.Unmarshal(object, &given, json.MatchCaseInsensitiveNames(true)) // The fields before an error are enough.
+	rate := Unquote(given.Rate)
+	var list []string
+	if json.Unmarshal(given.Rate, &list) == nil {
+		rate = strings.Join(list, ";")
+	}
 	return parse.RateParts{
-		Rate:   Unquote(given.Rate),
+		Rate:   rate,
 		Limit:  Unquote(given.Limit),
 		Burst:  Unquote(given.Burst),
 		Period: cmp.Or(Unquote(given.Per), Unquote(given.Period), Unquote(given.Window)),

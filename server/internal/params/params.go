@@ -363,7 +363,7 @@ func Explain(err error, text []byte) error {
 		case isValueError:
 			return &Error{Field: field, Detail: fmt.Sprintf("%s must be %s", field, expected), Cause: e.Err}
 		case field == "rate":
-			return badRequest(field, "rate must be a string with one amount and its duration, such as %.64q",
+			return badRequest(field, "rate must be a string with an amount and its duration, such as %.64q",
 				meantRate(text))
 		case e.GoType != nil && field != "" && len(e.JSONValue) > 0:
 			return badRequest(field, "%s must be %s, not %.64s", field, describeValue(e.GoType), e.JSONValue)
