@@ -21,8 +21,10 @@ func (a *Acquire) validatePeekAndRefill() error {
 		return nil
 	case a.Peek && a.Refill:
 		return invalid(field, "cannot be combined with peek; its answer has the balances too")
-	case !a.Consume || a.Wait != 0 || a.AllFree:
-		return invalid(field, "is for a consume without wait and all_free")
+	case !a.Consume || a.Wait != 0:
+		return invalid(field, "is for a consume without wait")
+	case a.AllFree:
+		return invalid(field, "cannot be combined with all_free")
 	case a.Refill && a.Rate == nil:
 		return invalid(field, "needs rate, and fills only that rate")
 	}
@@ -111,8 +113,8 @@ func (s *State) refillOwnRates(sem *semaphore, a *Acquire) *Error {
 			Kind:      ErrLimitMismatch.Kind,
 			Field:     "refill",
 			Semaphore: sem.name,
-			Detail: fmt.Sprintf("%s has another rate, or that of an operator or another user, so only an operator can "+
-				"refill it; see /docs/stepping-in#refilling-a-budget", sem.name),
+			Detail: fmt.Sprintf("%s has another rate, or that of an operator or another user; a caller can refill only "+
+				"its own rate, by naming exactly the one in force; see /docs/stepping-in#refilling-a-budget", sem.name),
 		}
 	}
 	if balance := sem.rateBalance(); sem.wasAdded() {
