@@ -304,14 +304,20 @@ func warnOfLiftedLimits(s *site) {
 
 	s.options = options{Rate: "1/h"}
 	s.get(0, "anna").want(http.StatusOK)
-	s.get(0, "anna").want(http.StatusOK)
-	s.awaitWarning(0, "limits nothing")
+	s.get(0, "anna").want(http.StatusTooManyRequests) // The template sets no rate, so that of the code holds.
+
 
 	s.options = options{Concurrency: 1}
 	for range 3 {
 		s.hold(1, "ben")
 	}
 	s.awaitWarning(1, "higher limit")
+
+	s.limiter += "-bare" // A client refuses a second limiter with the same name and other options.
+	s.putTemplate(client.Definition{Limit: 3})
+	s.options = options{}
+	s.get(0, "carl").want(http.StatusOK)
+	s.awaitWarning(0, "limits nothing")
 }
 
 func refuseNewUsers(s *site) {

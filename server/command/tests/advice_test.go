@@ -55,7 +55,7 @@ var adviceCases = []adviceCase{
 		provoke: "edit sms --rate 20/30d",
 		says:    "keeps its rate 1/7200h too",
 		solved:  "consume sms",
-		changes: "sms budgets, sms balances",
+		changes: "sms balance, sms budgets",
 	},
 	{
 		name:    "deleting a policy that is a shadow",

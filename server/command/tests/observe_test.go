@@ -90,8 +90,9 @@ func TestEveryWayIntoATrialNamesWhatIsNoLongerEnforced(t *testing.T) {
 	s.expectOutput("create api/one 1 --observe-only", "api/one was enforced",
 		"no longer enforced: the budget requests of 5/1m\n")
 	s.expectOutput("template put api/eu/* 1 --observe-only",
-		"no longer enforced: the budget requests of 5/1m\n", "!callers")
+		"no longer enforced: the budget requests of 5/1m\n", "any limit that callers pass") // api/* sets no limit.
 	s.expectOutput("template put api/us/* 3")
+	s.expectOutput("template put api/us/west/* 1 --observe-only", "no longer enforced: the limit of 3\n", "!callers")
 	s.expectOutput("create api/two 4")
 	s.expectOutput("create api/three 5")
 	s.expectOutput("template edit api/* --observe-only", "no longer enforced: the budget requests of 5/1m\n")

@@ -713,7 +713,7 @@ func TestForwardAuthSaysAtItsStartWhenItLetsAllPass(t *testing.T) {
 		"job --name-by path":           "job/default has no budget",
 		"api":                          "api is not defined",
 		"api --rate 1/s":               "",
-		"lock --rate 1/s":              "lock has no budget",
+		"lock --rate 1/s":              "", // The first request adds that rate.
 	} {
 		log := &testio.Buffer{}
 		cmd := newProcess(t,

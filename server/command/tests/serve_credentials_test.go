@@ -47,7 +47,11 @@ func TestCertificatesThatExpireSoonAreInTheLogAndTheMetricsUntilTheyAreReplaced(
 	cert, key := ca.issue(t, dir, expiry)
 	log := &testio.Buffer{}
 	address := testenv.Address(t)
-	server := newProcess(t, "serve", "--listen", address, "--redis", redistest.Start(t).Addr,
+	caFile := testenv.WriteFile(t, dir+"/ca", ca.pem)
+	node := testenv.Address(t)
+	redistest.Start(t, "--tls-port", strings.TrimPrefix(node, "127.0.0.1:"),
+		"--tls-cert-file", cert, "--tls-key-file", key, "--tls-ca-cert-file", caFile)
+	server := newProcess(t, "serve", "--listen", address, "--redis", "rediss://"+node, "--redis-ca", caFile,
 		"--tls-cert", cert, "--tls-key", key, "--redis-cert", cert, "--redis-key", key)
 	server.Stderr = log
 	startAndReadLine(t, server)
@@ -64,7 +68,7 @@ func TestCertificatesThatExpireSoonAreInTheLogAndTheMetricsUntilTheyAreReplaced(
 	awaitMetrics(1)
 	testenv.AwaitText(t, `level=WARN msg="the certificate of --tls-cert expires soon`, log.String)
 	testenv.AwaitText(t, `level=WARN msg="the certificate of --redis-cert expires soon`, log.String)
-	awaitExit(t, 0, "health", "--url", "https://"+address, "--ca", testenv.WriteFile(t, dir+"/ca", ca.pem))
+	awaitExit(t, 0, "health", "--url", "https://"+address, "--ca", caFile)
 	expiry = time.Now().Add(24 * time.Hour)
 	ca.issue(t, dir, expiry)
 	awaitMetrics(0)
