@@ -8,6 +8,8 @@
 //
 // A sharer is a descendant that uses the job's permits through a nested permitd run --reentrant. Sharers list
 // themselves in a file, the roster (roster.go), so that the job can wait for them.
+//
+// A reader is a process that still works on the command's output. The job waits for it too (readers.go).
 package job
 
 import (
@@ -68,8 +70,15 @@ type Job struct {
 
 	// exitedAt is when the command ended.
 	exitedAt time.Time
-	// killed names the processes that killLeftovers has killed.
+	// killed names the processes that were killed for outlasting the command, apart from killedReaders.
 	killed []string
+	// cleaningUp means that the command has failed, and that its leftovers were sent SIGTERM.
+	cleaningUp bool
+
+	// readers has the processes that signals spare, by pid.
+	readers map[int]reader
+	// killedReaders names the readers that were killed while they still had work.
+	killedReaders []string
 
 	roster roster
 	// awaited is the sharer for which the job last waited after the command had succeeded, or nil.
@@ -205,11 +214,24 @@ func (j *Job) Forward(s syscall.Signal) {
 	}
 }
 
-// Stop sends a signal to all processes. From then on the job lasts until the last of them has ended. With
-// Spec.CommandFirst, a signal other than SIGKILL goes only to the command at first. Advance sends it to the other
-// processes once the command has ended.
+// Stop sends a signal to all processes, but only SIGKILL to readers. From then on the job lasts until the last process
+// has ended. With Spec.CommandFirst, a signal other than SIGKILL goes only to the command at first. Advance sends it to
+// the other processes once the command has ended.
 func (j *Job) Stop(s syscall.Signal) {
+	if !j.stopping {
+		j.findReadersAtStop()
+	} else if len(j.readers) > 0 {
+		j.findReaders(j.tree.members(), func(processInfo) bool { return false }) // Readers may have new children.
+	}
+	if s == syscall.SIGKILL {
+		j.giveUpReaders()
+	}
 	j.stopping = true
+	j.signal(s)
+}
+
+// signal sends a signal to the processes that are not readers.
+func (j *Job) signal(s syscall.Signal) {
 	fromKeyboard := (s == syscall.SIGINT || s == syscall.SIGQUIT) && !j.tree.ownGroup && Foreground()
 	withhold := j.commandFirst && j.status == nil && s != syscall.SIGKILL
 	if withhold && !slices.Contains(j.withheld, s) {
@@ -217,6 +239,8 @@ func (j *Job) Stop(s syscall.Signal) {
 	}
 	var denied []processInfo
 	switch {
+	case !withhold && len(j.readers) > 0:
+		denied = j.tree.signalExcept(s, fromKeyboard, j.isReader)
 	case !withhold:
 		denied = j.tree.signal(s, fromKeyboard)
 	case fromKeyboard:
@@ -245,6 +269,8 @@ func (j *Job) Overdue() bool { return !j.killAt.IsZero() && !time.Now().Before(j
 // If the command has failed or was stopped, the remaining processes are asked to end, and are killed after grace. If
 // the command has succeeded, the processes left in its own process group get no signal until they are killed after
 // leftoverGrace. The job then waits for any sharers outside that group, without a time limit.
+//
+// Readers get readersTime after a success or a failure, and grace if the job was stopped.
 func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	switch {
 	case j.status == nil: // The command is still running.
@@ -259,9 +285,11 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	// Event.Empty never comes if the supervisor is dead, or if it has adopted daemons that may stay.
 	case j.events == nil && len(j.tree.members()) == 0, j.tree.onlyDaemonsLeft():
 		return true
+	case !j.stopping:
+		j.cleanUpAfterFailure(grace, leftoverGrace)
 	default:
-		if !j.stopping {
-			j.Stop(syscall.SIGTERM)
+		if len(j.readers) > 0 {
+			j.watchReaders(j.tree.members(), leftoverGrace)
 		}
 		for _, s := range j.withheld {
 			j.Stop(s)
@@ -275,35 +303,52 @@ func (j *Job) Advance(grace, leftoverGrace time.Duration) (over bool) {
 	return false
 }
 
+// cleanUpAfterFailure sends SIGTERM to the processes that a failed command has left, and SIGKILL after grace. It spares
+// the readers for their time.
+func (j *Job) cleanUpAfterFailure(grace, leftoverGrace time.Duration) {
+	j.watchReaders(j.tree.members(), leftoverGrace)
+	if !j.cleaningUp {
+		j.cleaningUp = true
+		j.signal(syscall.SIGTERM)
+	}
+	if time.Since(j.exitedAt) >= grace {
+		j.signal(syscall.SIGKILL)
+	}
+}
+
 // killLeftovers kills the processes that remain in a successful command's own process group, once grace has passed
-// since the command ended. It reports whether they are gone, apart from any that it may not signal.
+// since the command ended. It spares the readers for their time. It reports whether all processes of the group are
+// gone, apart from any that it may not signal.
 func (j *Job) killLeftovers(grace time.Duration) (gone bool) {
 	if !j.tree.ownGroup || errors.Is(syscall.Kill(j.tree.target(), 0), syscall.ESRCH) {
+		j.readers = nil
 		return true
 	}
-	if time.Since(j.exitedAt) < grace { // A helper may still be finishing, like the gzip of tee >(gzip).
+	leftovers := slices.DeleteFunc(j.tree.members(), func(p processInfo) bool { return p.group != j.tree.command })
+	j.watchReaders(leftovers, grace)
+	if time.Since(j.exitedAt) < grace {
 		return false
 	}
-	// The kill is deferred, so that the loop can still find the names of the processes.
-	defer func() { _ = syscall.Kill(j.tree.target(), syscall.SIGKILL) }()
-	gone = true
-	for _, p := range j.tree.members() {
-		if p.group != j.tree.command {
-			continue
-		}
-		if errors.Is(syscall.Kill(p.pid, 0), syscall.EPERM) {
+	gone = len(j.readers) == 0
+	for _, p := range leftovers {
+		switch {
+		case j.isReader(p.pid):
+		case errors.Is(syscall.Kill(p.pid, syscall.SIGKILL), syscall.EPERM):
 			j.reportDenied(p, "it continues without the permits")
-			continue
+		default:
+			gone = false
+			if !slices.Contains(j.killedReaders, p.String()) {
+				j.killed = appendName(j.killed, p)
+			}
 		}
-		gone = false
-		if name := p.String(); !slices.Contains(j.killed, name) {
-			j.killed = append(j.killed, name)
-		}
+	}
+	if len(j.readers) == 0 {
+		_ = syscall.Kill(j.tree.target(), syscall.SIGKILL) // This also reaches a child that is being forked.
 	}
 	return gone
 }
 
-// Killed names the processes that outlived a successful command for too long, as "gzip (4711)".
+// Killed names the processes that outlived the command for too long, as "sleep (4711)". It leaves out KilledReaders.
 func (j *Job) Killed() []string { return j.killed }
 
 func (j *Job) reportDenied(p processInfo, consequence string) {

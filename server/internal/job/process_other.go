@@ -22,6 +22,13 @@ const adoptsOrphans = false
 
 func adoptOrphans() {}
 
+// Only Linux shows the pipes of another process, so a job has no readers here.
+
+func readsPipe(int) bool                 { return false }
+func readsOutputOf(int, int) bool        { return false }
+func isAbandonedHelper(int) bool         { return false }
+func isStranded(int, []processInfo) bool { return false }
+
 func ownExecutable() (string, error) { return os.Executable() }
 
 // listProcesses returns all live processes, or nil if ps fails.

@@ -123,6 +123,22 @@ func (t *processTree) signal(s syscall.Signal, fromKeyboard bool) (denied []proc
 	return denied
 }
 
+// signalExcept is like signal, but leaves out the spared processes. So it cannot signal a whole group, and misses a
+// child that is being forked.
+func (t *processTree) signalExcept(s syscall.Signal, fromKeyboard bool, spared func(int) bool) (denied []processInfo) {
+	for _, p := range t.members() {
+		if spared(p.pid) || fromKeyboard && p.group == unix.Getpgrp() {
+			continue
+		}
+		if errors.Is(syscall.Kill(p.pid, s), syscall.EPERM) {
+			denied = append(denied, p)
+		} else if s == syscall.SIGTERM {
+			_ = syscall.Kill(p.pid, syscall.SIGCONT) // A suspended process could not use its grace.
+		}
+	}
+	return denied
+}
+
 // signalCommand sends s to the command alone, and returns the command if it may not be signalled.
 func (t *processTree) signalCommand(s syscall.Signal) (denied []processInfo) {
 	members := t.members() // Record the descendants before the command's end makes them orphans.

@@ -18,6 +18,8 @@ const (
 	ExitUnavailable = 69
 	// ExitInternal means that permitd itself has failed.
 	ExitInternal = 70
+	// ExitOutputLost means that permitd run has killed a process that still read the output of a successful command.
+	ExitOutputLost = 74
 	// ExitNoPermit means that no permit was free in time. Trying again may help.
 	ExitNoPermit = 75
 	// ExitForbidden means that the token or a policy does not allow the request.

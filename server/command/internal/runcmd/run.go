@@ -85,6 +85,7 @@ The exit code is that of the command, or
    64  wrong usage
    69  the server cannot be reached
    70  a server error
+   74  the command succeeded, but a process that still read its output had to be killed
    75  no permit in time (or what -E says)
    77  the token is missing or lacks permission, or a policy denied the request
    78  the semaphore has a different limit, or another user's rate
@@ -350,7 +351,14 @@ func (r *runOptions) execute(
 	}
 	lease.Settle(report.used)
 	lease.Backoff(report.backoff)
-	return jobEnd{unfinished: j.Unfinished(), stopped: j.Interrupted() || leaseLost}, jobError(j.Status(), leaseLost)
+	end := jobEnd{unfinished: j.Unfinished(), stopped: j.Interrupted() || leaseLost}
+	err = jobError(j.Status(), leaseLost)
+	if killed := j.KilledReaders(); len(killed) > 0 {
+		cli.PrintNotice(stderr, "killed %s, so some of the command's output may be lost; "+
+			"let the command wait for its readers, or raise --stop-grace", strings.Join(killed, ", "))
+		err = cmp.Or(err, cli.ExitWith(cli.ExitOutputLost, nil))
+	}
+	return end, err
 }
 
 // jobError turns the job's status into the error with which permitd run exits. It returns nil for a success.

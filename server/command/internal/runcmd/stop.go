@@ -112,6 +112,7 @@ func (r *runOptions) watchJob(
 	lastPoll := time.Now().Round(0)
 	killedBySupervisor := false
 	reportedNestedRun := false
+	reportedReader := false
 	for {
 		validityLeft := lease.Validity()
 		// This process was probably suspended if the supervisor had to kill the job, or if ten polls were missed.
@@ -153,6 +154,10 @@ func (r *runOptions) watchJob(
 		if !reportedNestedRun && !r.quiet && j.Awaited() != "" {
 			reportedNestedRun = true
 			cli.PrintNotice(stderr, "the command has ended; waiting for %s, which shares its permits", j.Awaited())
+		}
+		if !reportedReader && !r.quiet && j.AwaitedReader() != "" {
+			reportedReader = true
+			cli.PrintNotice(stderr, "the command has ended; waiting for %s, which reads its output", j.AwaitedReader())
 		}
 		select {
 		case e, ok := <-j.Events():

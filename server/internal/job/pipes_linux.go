@@ -1,0 +1,109 @@
+package job
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file inspects the pipes of other processes through /proc, and takes no data out of them. Each answer is false
+// for a process that has ended or belongs to another user.
+
+func descriptorPath(pid int, descriptor string) string {
+	return fmt.Sprintf("/proc/%d/fd/%s", pid, descriptor)
+}
+
+// readsPipe reports whether the standard input of a process is a pipe that the job has made.
+func readsPipe(pid int) bool { return isPipeOfJob(descriptorPath(pid, "0"), os.Stdin) }
+
+// readsOutputOf reports whether the standard input of a process is the standard output or error of writer.
+func readsOutputOf(pid, writer int) bool {
+	input := descriptorPath(pid, "0")
+	return isSameFile(input, descriptorPath(writer, "1")) || isSameFile(input, descriptorPath(writer, "2"))
+}
+
+// isAbandonedHelper reports whether a process has read all its requests from one pipe, and answers into another pipe
+// that nobody reads any more. The worker of a build tool is left behind like that.
+func isAbandonedHelper(pid int) bool {
+	output := descriptorPath(pid, "1")
+	if !readsPipe(pid) || !isPipeOfJob(output, os.Stdout) || !isBroken(output) {
+		return false
+	}
+	hasData, _ := peek(descriptorPath(pid, "0"))
+	return !hasData
+}
+
+// isStranded reports whether a process reads an empty pipe that is still open, although no other one of members can
+// write to it.
+func isStranded(pid int, members []processInfo) bool {
+	if !readsPipe(pid) {
+		return false
+	}
+	input := descriptorPath(pid, "0")
+	// The writers are checked first. Otherwise a member could write its last lines and end between the two checks.
+	if slices.ContainsFunc(members, func(p processInfo) bool { return p.pid != pid && writesTo(p.pid, input) }) {
+		return false
+	}
+	_, wouldBlock := peek(input)
+	return wouldBlock
+}
+
+// isPipeOfJob reports whether path is a pipe, other than the stream that the job has inherited from this process.
+func isPipeOfJob(path string, inherited *os.File) bool {
+	info, err := os.Stat(path)
+	own, _ := inherited.Stat() // A closed stream equals no file.
+	return err == nil && info.Mode().Type() == os.ModeNamedPipe && !os.SameFile(info, own)
+}
+
+func isSameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}
+
+// openForWriting matches the octal flags of a descriptor that has O_WRONLY or O_RDWR. See proc_pid_fdinfo(5).
+var openForWriting = regexp.MustCompile(`(?m)^flags:\s*[0-7]*[12]$`)
+
+// writesTo reports whether a process has a pipe open for writing.
+func writesTo(pid int, pipe string) bool {
+	descriptors, _ := os.ReadDir(descriptorPath(pid, ""))
+	return slices.ContainsFunc(descriptors, func(descriptor os.DirEntry) bool {
+		if !isSameFile(descriptorPath(pid, descriptor.Name()), pipe) {
+			return false
+		}
+		info, _ := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%s", pid, descriptor.Name()))
+		return openForWriting.Match(info)
+	})
+}
+
+// peek reports whether a read of a pipe would return data, or would wait for a writer. At its end, neither is true.
+func peek(pipe string) (hasData, wouldBlock bool) {
+	fd, err := unix.Open(pipe, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false, false
+	}
+	defer func() { _ = unix.Close(fd) }()
+	var scratch [2]int
+	if unix.Pipe2(scratch[:], unix.O_CLOEXEC) != nil {
+		return false, false
+	}
+	defer func() { _, _ = unix.Close(scratch[0]), unix.Close(scratch[1]) }()
+	copied, err := unix.Tee(fd, scratch[1], 1, unix.SPLICE_F_NONBLOCK)
+	return err == nil && copied > 0, errors.Is(err, unix.EAGAIN)
+}
+
+// isBroken reports whether a pipe has no reader left.
+func isBroken(pipe string) bool {
+	fd, err := unix.Open(pipe, unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return errors.Is(err, unix.ENXIO)
+	}
+	defer func() { _ = unix.Close(fd) }()
+	state := []unix.PollFd{{Fd: int32(fd)}}
+	_, _ = unix.Poll(state, 0) // After an error, Revents stays 0.
+	return state[0].Revents&unix.POLLERR != 0
+}
