@@ -513,8 +513,7 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 	mustRunAll(t, url, "create backup 1", "create gpu 4", "create job-17 1", "create db:5432 1", "template put d/* 1")
 	mustRunAll(t, url, "create backup-gpu 1", "create s2 1") // These resemble a list and a number.
 	for names, meant := range map[string]string{
-		"backup,gpu": "backup gpu",
-		"gpu 2":      "gpu=2",
+		"backup;gpu": "backup gpu",
 		"2 gpu":      "NAME=2",
 		"gpu:2":      "gpu=2",
 		"Backup":     "backup",
@@ -525,7 +524,7 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 		"bd:5432":    "db:5432",
 		"job:17":     "job-17",
 		"user:12345": "",
-		"gpu=1 2":    "",
+		"gpu=1 2=1":  "",
 		"job-18":     "",
 		"exports":    "",
 	} {

@@ -27,7 +27,7 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		// The first group of advice replaces the _ in follow. Afterwards, the output of check has want.
 		mistake, advice, follow, check, want string
 	}{
-		{"consume sms 500", meant, "consume _", "get sms --json", `"messages":99500`},
+		{"consume sms 500", `mean sms --cost BUDGET(=500)`, "consume sms --cost messages_", "get sms --json", `"messages":99500`},
 		{"consume 500 sms", meant, "consume _", "get sms --json", `"messages":99500`},
 		{"consume sms 5k", meant, "consume _", "get sms --json", `"messages":95000`},
 		{"consume sms:500", meant, "consume _", "get sms --json", `"messages":99500`},
@@ -38,7 +38,7 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{"consume llm=12k", `write (--cost) BUDGET=`, "consume llm _ tokens=12k", "get llm --json", `"tokens":88000`},
 		{"acquire new=5 --limit 2", `fewer, or raise (\S+)`, "acquire new=5 _ 5", "get new --json", `"in_use":5`},
 		{"acquire gpu 3", meant, "acquire _", "get gpu --json", `"in_use":3`},
-		{"acquire gpu=1 3", written, "acquire _", "get gpu --json", `"in_use":3`},
+		{"acquire gpu=1 3", meant, "acquire _", "get gpu --json", `"in_use":3`},
 		{"acquire db=2,gpu=3", meant, "acquire _", "get gpu --json", `"in_use":3`},
 		{"acquire gpu=2 gpu=3 absent", written, "acquire _", "get gpu --json", `"in_use":5`},
 		{"edit llm --share-quota 5/day", `such as (\S+)`, "edit llm --share-quota _", "get llm --json", `"per":"day"`},

@@ -28,6 +28,9 @@ func NewAcquire() *cobra.Command {
   permitd release "$lease"`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.CheckWants(cmd, args); err != nil {
+				return err
+			}
 			semaphore, err := cli.ReadWants(args, &request)
 			if err != nil {
 				return err

@@ -33,6 +33,9 @@ func NewConsume() *cobra.Command {
   permitd consume login/anna --rate 5/h --peek`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cli.CheckWants(cmd, args); err != nil {
+				return err
+			}
 			semaphore, err := cli.ReadWants(args, &request)
 			if err != nil { // The error advises a number of permits, which no budget is charged.
 				return errors.New("expected only names; to pay an amount, write --cost BUDGET=AMOUNT")

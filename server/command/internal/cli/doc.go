@@ -7,6 +7,7 @@
 //	environment.go       the PERMITD_ variables
 //	values.go            parsing the values of flags
 //	warnings.go          input that is valid, but probably a mistake
+//	wants.go             the mistakes in NAME[=PERMITS]...
 //	remote.go            the connection to a server
 //	request_flags.go     the flags of a request for permits
 //	stdio.go, table.go   input, questions, JSON and tables

@@ -7,7 +7,6 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -116,9 +115,6 @@ func WarnOfFlags(cmd *cobra.Command) {
 			Warn(cmd, "--%s 0 does not mean none or unlimited; leave it out for the default", f.Name)
 		}
 	})
-	if code, _ := flags.GetInt("busy-code"); code != code&0xff {
-		Warn(cmd, "exit codes are 0 to 255: --busy-code %d is %d", code, code&0xff)
-	}
 	patterns, _ := flags.GetStringSlice("semaphores")
 	for _, pattern := range patterns {
 		if text := lint.Pattern(pattern); text != "" {
@@ -142,7 +138,7 @@ func warnOfReplacedRates(cmd *cobra.Command, flag *singleValue) {
 	}
 }
 
-// WarnOfRequest warns of likely mistakes in --attr, and in the arguments that name semaphores.
+// WarnOfRequest warns of likely mistakes in --attr, and of a wildcard in a prefix.
 func WarnOfRequest(cmd *cobra.Command, args []string) {
 	attributes, _ := cmd.Flags().GetStringArray("attr")
 	for i, pair := range attributes {
@@ -160,47 +156,6 @@ func WarnOfRequest(cmd *cobra.Command, args []string) {
 	if takesNoPattern && strings.Contains(strings.Join(args, ""), "*") {
 		Warn(cmd, "the * in %s is not a wildcard; permitd ls lists names by prefix", args[0])
 	}
-	consumes := cmd.Name() == "consume"
-	if !strings.Contains(cmd.Use, "NAME[=PERMITS]") && !consumes {
-		return
-	}
-	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
-		args = args[:dash]
-	}
-	for i, arg := range args {
-		name, permits, _ := strings.Cut(arg, "=")
-		_, numberErr := strconv.Atoi(arg)
-		wait, _ := cmd.Flags().GetDuration("wait")
-		isAmount := i > 0 && numberErr == nil
-		switch {
-		case HasKey(args[:i], name) && consumes:
-			Warn(cmd, "%s is named twice, but pays once; to pay more, use --cost", name)
-		case HasKey(args[:i], name):
-			Warn(cmd, "%s is named twice, and its permits do not add up; write %s=%d",
-				name, cmdline.Quote(name), permitsOf(args, name))
-		case isAmount && consumes:
-			Warn(cmd, "%s is treated as a semaphore's name; to pay that much, write --cost BUDGET=%[1]s", arg)
-		case isAmount:
-			previous, _, _ := strings.Cut(args[i-1], "=")
-			Warn(cmd, "%s is treated as a semaphore's name; for that many permits, write %s=%[1]s",
-				arg, cmdline.Quote(previous))
-		case name != strings.TrimSpace(name), strings.ContainsAny(name, "*,"):
-			Warn(cmd, "%q is the literal name of one semaphore", name)
-		case permits == "all_free" && wait > 0 && cmd.Flags().Changed("wait"):
-			Warn(cmd, "--wait is ignored: all_free does not wait")
-		}
-	}
-}
-
-// permitsOf returns the sum of the permits that the arguments NAME[=PERMITS]... want of one semaphore.
-func permitsOf(args []string, semaphore string) (sum int) {
-	for _, arg := range args {
-		if name, permits, _ := strings.Cut(arg, "="); name == semaphore {
-			n, _ := parse.Int(permits)
-			sum += max(n, 1)
-		}
-	}
-	return sum
 }
 
 // HasKey reports whether a list of KEY or KEY=VALUE has the key.

@@ -302,6 +302,9 @@ func (o *proxyOptions) refuseHalfGiven(flags *pflag.FlagSet) error {
 }
 
 func (o *proxyOptions) run(cmd *cobra.Command, names []string) error {
+	if err := cli.CheckWants(cmd, names); err != nil {
+		return err
+	}
 	err := cmp.Or(o.refuseHalfGiven(cmd.Flags()), o.parse(cmd, names))
 	if err != nil {
 		return err

@@ -101,6 +101,9 @@ The exit code is that of the command, or
 			if err != nil {
 				return err
 			}
+			if err := cli.CheckWants(cmd, names); err != nil {
+				return err
+			}
 			if cmd.Flags().Changed("wait") && r.request.Wait == 0 {
 				r.request.Wait = client.NoWait
 			}
@@ -193,6 +196,9 @@ func (r *runOptions) validate() error {
 	}
 	if r.killMode != "all" && r.killMode != "mixed" {
 		return errors.New("--kill-mode must be all or mixed")
+	}
+	if r.busyCode < 0 || r.busyCode > 255 {
+		return fmt.Errorf("--busy-code must be 0 to 255, not %d", r.busyCode)
 	}
 	if r.stopGrace < 0 {
 		return errors.New("--stop-grace must not be negative")
