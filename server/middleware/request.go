@@ -238,8 +238,11 @@ func (l *Limiter) semaphoreFor(attributes map[string]string) string {
 
 // checkHeaders refuses an unwanted WebSocket, and a request that names its semaphore twice.
 func (l *Limiter) checkHeaders(r *http.Request) error {
-	if l.cfg.RefuseWebSockets && strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "websocket") {
-		detail := "this service accepts no WebSockets: send the request over HTTP"
+	isWebSocket := strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "websocket")
+	// A model's endpoint also works over HTTP, where its tokens can be counted.
+	escapesBudget := isWebSocket && len(l.tokenBudgets) > 0 && usage.IsGeneratingPath(r.URL.Path)
+	if escapesBudget || isWebSocket && l.cfg.RefuseWebSockets {
+		detail := "this route accepts no WebSockets: send the request over HTTP"
 		return &refusal{status: http.StatusUpgradeRequired, kind: "websocket_refused", detail: detail}
 	}
 	if name := l.cfg.NameBy; l.isHeader(name) && len(r.Header.Values(name)) > 1 {

@@ -47,10 +47,10 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 		})
 
 		// The upstream refuses a plain GET, which lacks no usage.
-		f.expectStatus(400, "GET", f.url+"/v1/responses", "")
+		f.expectStatus(400, "GET", f.url+"/v1/realtime", "")
 		f.awaitMetrics(`requests_total{outcome="served"} 1`, `missing_usage_total{budget="tokens"} 0`)
 
-		if status := f.dial("/v1/responses"); status != 101 {
+		if status := f.dial("/v1/realtime"); status != 101 {
 			t.Fatalf("the WebSocket handshake got status %d, want 101", status)
 		}
 		f.awaitMetrics(`missing_usage_total{budget="tokens"} 1`)
@@ -60,13 +60,29 @@ func TestAWebSocketToAModelIsCountedAndLoggedAsMissingUsage(t *testing.T) {
 	}
 }
 
+func TestAWebSocketAtAGeneratingPathCannotEscapeATokenBudget(t *testing.T) {
+	t.Parallel()
+	upstream := serve(t, acceptWebSocket)
+	f := start(t, upstream, withModelLimits, func(c *Config) { c.Pass = []string{"GET /openai/responses"} })
+	for path, want := range map[string]int{
+		"/v1/responses": 426, "/v1/responses/": 426, "/openai/v1/responses?a=b": 426, "/openai/responses": 101,
+	} {
+		if got := f.dial(path); got != want {
+			t.Errorf("a WebSocket at %s got status %d, want %d", path, got, want)
+		}
+	}
+	if got := start(t, upstream).dial("/v1/responses"); got != 101 {
+		t.Errorf("without a token budget, a WebSocket got status %d, want 101", got)
+	}
+}
+
 func TestARefusedWebSocketGets426WithoutWaitingUnlessItsRoutePasses(t *testing.T) {
 	t.Parallel()
 	f := start(t, serve(t, acceptWebSocket), withModelLimits, func(c *Config) {
 		c.RefuseWebSockets = true
 		c.Pass = []string{"GET /events"}
 	})
-	if refused, passed := f.dial("/v1/responses"), f.dial("/events"); refused != 426 || passed != 101 {
+	if refused, passed := f.dial("/v1/realtime"), f.dial("/events"); refused != 426 || passed != 101 {
 		t.Errorf("WebSockets got %d on a limited route and %d on a passed one, want 426 and 101", refused, passed)
 	}
 	f.awaitMetrics(`requests_total{outcome="invalid"} 1`, `wait_seconds_count 0`,

@@ -37,8 +37,11 @@ func Free(method string) bool {
 
 // Generates reports whether the head of r shows a call to a model whose reply can be a stream.
 func Generates(r *http.Request) bool {
-	return r.Method == http.MethodPost && generatingPath.MatchString(path.Clean(r.URL.Path))
+	return r.Method == http.MethodPost && IsGeneratingPath(r.URL.Path)
 }
+
+// IsGeneratingPath reports whether sent, an uncleaned path, is an endpoint at which a model's reply can be a stream.
+func IsGeneratingPath(sent string) bool { return generatingPath.MatchString(path.Clean(sent)) }
 
 // TakesOneDocument reports whether a cleaned path is a model's endpoint, whose body is never a file of JSON lines.
 func TakesOneDocument(path string) bool {
