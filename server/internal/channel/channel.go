@@ -12,6 +12,7 @@ import (
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/admission"
 	"github.com/permitd/permitd/server/internal/auth"
+	"github.com/permitd/permitd/server/internal/batch"
 	"github.com/permitd/permitd/server/internal/watch"
 )
 
@@ -64,7 +65,9 @@ var (
 type channel struct {
 	hub  *Hub
 	conn *websocket.Conn
-	// tcp is the connection below conn, and below the TLS of Serve.
+	// batched is the connection directly below conn.
+	batched *batch.Conn
+	// tcp is the connection below batched, and below the TLS of Serve.
 	tcp    *admission.Conn
 	holder engine.Holder
 	// revocable is true if the client understands the message "revoked".

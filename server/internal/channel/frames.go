@@ -50,11 +50,10 @@ func (b *messageBuffer) free() {
 
 // connBelow returns the admission.Conn below a WebSocket, which records how the network connection failed. Only
 // connections that Server.Serve has accepted have one, so for any other connection connBelow inserts it.
-func connBelow(socket *websocket.Conn, r *http.Request) *admission.Conn {
+func connBelow(batched *batch.Conn, r *http.Request) *admission.Conn {
 	if tcp := admission.ConnOf(r); tcp != nil {
 		return tcp
 	}
-	batched := socket.NetConn().(*batch.Conn)
 	tcp := admission.Uncounted(batched.Conn)
 	batched.Conn = tcp
 	return tcp
@@ -299,10 +298,9 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 	if err := c.conn.SetWriteDeadline(time.Now().Add(httpio.StreamWriteTimeout)); err != nil {
 		return err
 	}
-	socket := c.conn.NetConn().(*batch.Conn)
 	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
-	defer func() { _ = socket.Flush() }() // Frames are left in socket's buffer only if the loop below fails.
+	defer func() { _ = c.batched.Flush() }() // Frames are left in its buffer only if the loop below fails.
 	for i, m := range queue {
 		if e, ok := m.(queuedEvent); ok {
 			e.Refused = c.hub.presenter.VisibleRefusal(e.Refused, c.who.Load())
@@ -319,7 +317,7 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 		if more && buf.Len() < frameFull && c.conn.Subprotocol() == httpio.LinesProtocol {
 			continue
 		}
-		socket.ExpectMore(more)
+		c.batched.ExpectMore(more)
 		if err := c.conn.WriteMessage(websocket.TextMessage, buf.Bytes()[:buf.Len()-1]); err != nil {
 			return err
 		}

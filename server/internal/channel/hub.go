@@ -159,7 +159,7 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 	if !hub.reserve() {
 		return engine.ErrClosed
 	}
-	socket, err := httpio.Upgrade(w, r)
+	socket, batched, err := httpio.Upgrade(w, r)
 	if err != nil {
 		hub.work.Done()
 		return err
@@ -167,7 +167,8 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 	c := &channel{
 		hub:       hub,
 		conn:      socket,
-		tcp:       connBelow(socket, r),
+		batched:   batched,
+		tcp:       connBelow(batched, r),
 		holder:    hub.trustedProxies.HolderOf(r, who, semaphore.ViaChannel),
 		revocable: UnderstandsRevoke(r),
 	}

@@ -200,7 +200,7 @@ func (m *Member) ServeFollower(w http.ResponseWriter, r *http.Request, who *auth
 	}
 	m.work.Add(1) // net/http's Shutdown waits for this request only until the upgrade. m.work covers the rest.
 	defer m.work.Done()
-	socket, err := httpio.Upgrade(w, r)
+	socket, _, err := httpio.Upgrade(w, r)
 	if err != nil {
 		return err
 	}

@@ -47,30 +47,36 @@ func JoinSubprotocols(h http.Header) {
 }
 
 // batchHijacker puts a batch.Conn between the WebSocket and the network, so that frames can share a system call.
-type batchHijacker struct{ http.ResponseWriter }
+type batchHijacker struct {
+	http.ResponseWriter
+	batched *batch.Conn
+}
 
 func (h batchHijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
-	return &batch.Conn{Conn: conn}, buffered, err
+	h.batched.Conn = conn
+	return h.batched, buffered, err
 }
 
-// Upgrade turns a request's connection into a WebSocket.
-func Upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, error) {
+// Upgrade turns a request's connection into a WebSocket, and also returns the connection below it. The WebSocket's
+// NetConn is no substitute for that, because package websocket may wrap the connection.
+func Upgrade(w http.ResponseWriter, r *http.Request) (*websocket.Conn, *batch.Conn, error) {
 	rw := w.(*ResponseWriter)
 	upgrader := upgrader
 	// Of several subprotocols, package websocket selects the one that the client lists first.
 	if slices.Contains(websocket.Subprotocols(r), LinesProtocol) {
 		upgrader.Subprotocols = []string{LinesProtocol}
 	}
-	socket, err := upgrader.Upgrade(batchHijacker{rw.ResponseWriter}, r, nil)
+	batched := &batch.Conn{}
+	socket, err := upgrader.Upgrade(batchHijacker{rw.ResponseWriter, batched}, r, nil)
 	if err == nil {
 		rw.status = http.StatusSwitchingProtocols
 		rw.headerSent = true
-		return socket, nil
+		return socket, batched, nil
 	}
 	if _, ok := errors.AsType[websocket.HandshakeError](err); ok {
 		w.Header().Del("Upgrade") // Package websocket sets it for a 426. HTTP/2 forbids it, but a proxy may pass it on.
-		return nil, api.BadRequest("", "%v; if a proxy is in between, make it pass WebSockets on", err)
+		return nil, nil, api.BadRequest("", "%v; if a proxy is in between, make it pass WebSockets on", err)
 	}
-	return nil, ErrClientLeft
+	return nil, nil, ErrClientLeft
 }
