@@ -56,7 +56,7 @@ func TestAStubMayAnswer204OnlyWherePermitdDoes(t *testing.T) {
 	worked := callEveryMethod(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
 	})
-	want := []string{"Delete", "DeletePolicy", "DeleteTemplate", "RotateSecret"}
+	want := []string{"Delete", "DeletePolicy", "DeleteTemplate", "RefillNewNames", "RotateSecret"}
 	if diff := cmp.Diff(want, worked); diff != "" {
 		t.Errorf("methods that work (-want +got):\n%s", diff)
 	}

@@ -153,8 +153,8 @@ func (s *state) apply(c call) answer {
 		if !e.declared {
 			status = http.StatusCreated
 		}
-		// A put ends a pause, except one that the semaphore has while it follows a template.
-		s.declare(c.target, settings{limit: c.n, bound: c.withPolicy, paused: present.paused && !e.declared})
+		// A put keeps a pause.
+		s.declare(c.target, settings{limit: c.n, bound: c.withPolicy, paused: present.paused})
 	case c.verb == pause && !e.declared:
 		e.override = pausedByName
 	case c.verb == resume && !e.declared:
