@@ -87,6 +87,23 @@ func fieldSamples(place string) map[string]fieldSample {
 			inGo:   &client.Request{Rate: "10/h,burst=2"},
 			effect: func(a *acquire) { a.Rate = &semaphore.Budget{Amount: 10, Per: time.Hour, Burst: 2} },
 		},
+		"peek": {
+			json: message{"peek": true, "wait": "0s"},
+			inGo: &client.Request{Peek: true},
+			effect: func(a *acquire) {
+				a.Peek = true
+				a.Wait = 0
+			},
+		},
+		"refill": {
+			json: message{"refill": true, "rate": "10/h,burst=2", "wait": "0s"},
+			inGo: &client.Request{Refill: true, Rate: "10/h,burst=2"},
+			effect: func(a *acquire) {
+				a.Refill = true
+				a.Rate = &semaphore.Budget{Amount: 10, Per: time.Hour, Burst: 2}
+				a.Wait = 0
+			},
+		},
 		"place": {
 			json:   message{"place": place},
 			inGo:   &client.Request{Place: place},
@@ -305,7 +322,9 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 	} {
 		send := func(sample fieldSample) any {
 			r := *sample.inGo
-			r.Wait = max(r.Wait, 5*time.Minute)
+			if !r.Peek && !r.Refill { // These two cannot wait.
+				r.Wait = max(r.Wait, 5*time.Minute)
+			}
 			return method.call(r)
 		}
 		for _, field := range fieldsForTheLeader(method.request) {
@@ -346,7 +365,7 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 		"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
 		"rate",
 	}
-	// This stub of that server refuses each acquire, and lists the fields that it does not know.
+	// This stub of that server refuses each request, and lists the fields that it does not know.
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, err := new(websocket.Upgrader).Upgrade(w, r, nil)
 		if err != nil {
@@ -360,7 +379,7 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 				return
 			}
 			answer = message{"type": "pong", "ref": m["ref"], "clock_ms": 1}
-			if m["type"] == "acquire" {
+			if m["type"] == "acquire" || m["type"] == "consume" {
 				unknown := slices.DeleteFunc(slices.Sorted(maps.Keys(m)),
 					func(field string) bool { return slices.Contains(known, field) })
 				answer = message{
@@ -380,6 +399,13 @@ func TestEveryFieldIsLeftOutForAServerThatDoesNotAnnounceIt(t *testing.T) {
 		if sample.inGo == nil {
 			if !slices.Contains([]string{"call", "attempt"}, field) {
 				t.Errorf("%s: got no sample for the Go client, want one in inGo", field)
+			}
+			continue
+		}
+		if sample.inGo.Peek || sample.inGo.Refill { // Without its field, the consume would be charged, so none is sent.
+			_, err := c.Consume(t.Context(), "db", *sample.inGo)
+			if !strings.Contains(fmt.Sprint(err), "lacks the feature "+field) {
+				t.Errorf("%s: got %v, want the client to refuse because the server lacks the feature", field, err)
 			}
 			continue
 		}

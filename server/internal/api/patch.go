@@ -36,12 +36,20 @@ func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 	return d, err
 }
 
-// RemovedBy reports whether the body of a valid PATCH removes the limit, and whether it removes the rate.
+// RemovedBy reports whether the body of a PATCH removes the limit, and whether it removes the rate.
+//
+// The body may not have been checked yet, and may have very many entries. So RemovedBy decodes none of them into a map.
 func RemovedBy(patch []byte) (limit, rate bool) {
-	var fields, budgets map[string]jsontext.Value
+	var fields struct {
+		Limit   jsontext.Value `json:"limit"`
+		Budgets jsontext.Value `json:"budgets"`
+	}
+	var budgets struct {
+		Requests jsontext.Value `json:"requests"`
+	}
 	_ = json.Unmarshal(patch, &fields, jsontext.AllowDuplicateNames(true))
-	_ = json.Unmarshal(fields["budgets"], &budgets, jsontext.AllowDuplicateNames(true)) // It may be missing.
-	return fields["limit"].Kind() == 'n', fields["budgets"].Kind() == 'n' || budgets["requests"].Kind() == 'n'
+	_ = json.Unmarshal(fields.Budgets, &budgets, jsontext.AllowDuplicateNames(true)) // It may be missing.
+	return fields.Limit.Kind() == 'n', fields.Budgets.Kind() == 'n' || budgets.Requests.Kind() == 'n'
 }
 
 // completeShareBudgets keeps a PATCH of one budget of a tenant from changing the tenant's other budgets.
