@@ -103,11 +103,6 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 	s.markPending(sem)
 }
 
-// wasCharged reports whether a budget has paid for l, even a cost of 0. Only then can a report leave a debt.
-func (l *Lease) wasCharged() bool {
-	return slices.ContainsFunc(l.Permits, func(p Permits) bool { return len(p.Cost) > 0 })
-}
-
 // grant returns what tells a bucket whether it has paid for the lease of r.
 func (r *request) grant() budget.Grant {
 	return budget.Grant{Fence: cmp.Or(r.lease.FirstFence, r.lease.Fence), Date: r.grantDate}

@@ -353,7 +353,6 @@ func (record *leaseRecord) set(r *request) {
 	record.Fence = l.Fence
 	record.FirstFence = l.FirstFence
 	record.Holder = l.Holder
-	record.Holder.Trusted = l.Holder.Trusted && l.wasCharged()
 	record.TTL = l.TTL
 	record.Granted = l.Granted
 	record.End = l.End
