@@ -45,7 +45,7 @@ func (r *modelRequest) beforePolicy() Acquire {
 // afterPolicy returns r as the leader passes it on when the policy has run.
 func (r *modelRequest) afterPolicy() Acquire {
 	a := r.beforePolicy()
-	a.Weighed = true
+	a.MarkWeighed(new(a))
 	if r.asked != nil {
 		a.Policy = modelPolicy
 		a.Cost, a.Priority, a.TTL = r.Cost, r.Priority, r.TTL

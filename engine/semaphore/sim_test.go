@@ -473,8 +473,10 @@ func (g *generator) undeclare() {
 		declared = withRate(declared.Limit, time.Hour)
 	}
 	g.put(b.name, declared)
+	var rated []*modelRequest
 	for i := 0; i < 2 && declared.HasBudgets(); i++ { // The second request has to wait.
 		r := newRequest()
+		rated = append(rated, r)
 		r.Rate = &Budget{Amount: 1, Per: time.Second}
 		g.sendAcquire(r)
 		r.Rate = nil // If r comes back, it must not give its rate to a name that was created again.
@@ -484,7 +486,8 @@ func (g *generator) undeclare() {
 	after, err := g.state.Undeclare(g.now, time.Unix(1, 0), b.name, Condition{}, "")
 	g.succeeded(err)
 	b.declared = false
-	switch adoptedByWaiter := after.ChangedAt.IsZero(); {
+	adoptedByWaiter := after.ChangedAt.IsZero()
+	switch {
 	case adoptedByWaiter:
 		g.define(b, withRate(limitOnUse, time.Second))
 		for _, step := range []func(){g.drainEvents, g.acquire, g.release, g.wait} {
@@ -500,7 +503,36 @@ func (g *generator) undeclare() {
 	g.drainEvents()
 	g.inspectBook(b)
 	// The books do not know when a rate is forgotten, so the name must be declared again.
+	g.declareWithoutAdditions(b, rated, adoptedByWaiter)
+}
+
+// declareWithoutAdditions declares a name at which the requests in rated have named 1/s. If that rate is in force, the
+// new definition must keep it as an addition. The books know no additions (see sim_additions_test.go), so the rate is
+// then dropped. Its waiters leave first, since they would add it again.
+func (g *generator) declareWithoutAdditions(b *book, rated []*modelRequest, rateIsInForce bool) {
+	for _, r := range rated {
+		if g.dequeue(r.ID) != nil {
+			g.sendCancel(r)
+			g.drainEvents()
+		}
+	}
 	g.put(b.name, g.drawDefinition(b.name, false /* quick */))
+	var got, want []Budget
+	if rateIsInForce && !b.ObserveOnly {
+		want = []Budget{{Amount: 1, Per: time.Second}}
+	}
+	sem, err := g.state.Semaphore(g.now, b.name)
+	g.succeeded(err)
+	if sem.Status.Named != nil {
+		got = sem.Status.Named.Rates
+	}
+	if !slices.Equal(got, want) {
+		g.Fatalf("%s has the added rates %+v after its declaration, want %+v", b.name, got, want)
+	}
+	g.logStep("drop the added rate of %s", b.name)
+	_, err = g.state.DropNamed(g.now, b.name, false /* limit */, true /* rates */)
+	g.succeeded(err)
+	g.drainEvents()
 }
 
 // The end of a run.
