@@ -68,7 +68,8 @@ func (s *State) leaveRoute(sem *semaphore) {
 	if sem.route == nil {
 		return
 	}
-	if sem.route.names--; sem.route.names == 0 {
+	sem.route.names--
+	if sem.route.names == 0 {
 		delete(s.routes, sem.route.routeKey)
 	}
 	switch {

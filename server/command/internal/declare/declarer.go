@@ -228,7 +228,7 @@ func HTTPReporter(c *http.Client, url, token string) Reporter {
 		if err != nil {
 			return answer, err
 		}
-		defer response.Body.Close()
+		defer func() { _ = response.Body.Close() }()
 		if response.StatusCode != http.StatusOK {
 			problem := &client.Problem{Status: response.StatusCode, Detail: response.Status}
 			_ = json.NewDecoder(response.Body).Decode(problem) // The status is enough if the body is no problem.
