@@ -145,9 +145,9 @@ func TestEnforcingATemplateOfARateNamesWhoStaysUnlimited(t *testing.T) {
 	v.click("Make the template")
 	v.waitForText("requests 100/24h")
 
-	// api/acme gets its own definition while the template only observes. Enforcing the template does not reach it.
+	// The edit of api/acme chooses observe_only itself, so enforcing the template does not reach it.
 	s.mustRequest("PATCH", "templates/api%2F*", `{"observe_only":true}`)
-	s.mustRequest("PATCH", "semaphores/api%2Facme", `{"budgets":{"requests":{"rate":"5/24h"}}}`)
+	s.mustRequest("PATCH", "semaphores/api%2Facme", `{"observe_only":true,"budgets":{"requests":{"rate":"5/24h"}}}`)
 	v.waitForText("api/acme")
 	v.click("api/*")
 	v.click("Edit the template…")

@@ -51,8 +51,8 @@ func TestTheTitleOfTheChartsSaysHowMuchTimeTheyCover(t *testing.T) {
 		"00:15": "Last 20 seconds", "01:05": "Last 70 seconds", "03:00": "Last 3 minutes", "14:55": "Last 15 minutes",
 	} {
 		history := `{"at":["2026-01-01T00:00:00Z","2026-01-01T00:` + last + `Z"],"limit":[1,1],"in_use":[0,1],
-			"waiting":[0,0],"oldest_wait_ms":[0,0],"grants":[0,1],"refusals":[0,0],
-			"wait_p50_ms":[0,0],"wait_p99_ms":[0,0]}`
+			"waiting":[0,0],"oldest_wait_ms":[0,0],"grants":[0,1],"refusals":[0,0],"denials":[0,0],
+			"wait_p50_ms":[0,0],"wait_p99_ms":[0,0],"span_ms":[5000,5000]}`
 		v := openTab(t, replay(t, s, map[string]string{"/v1/historydb": history})+"/#/semaphores/db")
 		v.waitForElementTexts("section:has(figure) h2", want)
 		v.close()
@@ -117,7 +117,8 @@ func TestASparklineLeavesTheUnknownTimeEmpty(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.mustRequest("POST", "semaphores/db/acquire", "limit=4&ttl=1h")
-	const twoMinutes = `"recent":{"limit":[4,4,4,4],"in_use":[1,3,2,1],"grants":[1,2,0,0]}`
+	const twoMinutes = `"recent":{"limit":[4,4,4,4],"in_use":[1,3,2,1],"grants":[1,2,0,0],
+		"span_ms":[30000,30000,30000,30000]}`
 	overview := s.mustRequest("GET", "overview", "")
 	overview = regexp.MustCompile(`"recent":\{.*?\}`).ReplaceAllString(overview, twoMinutes)
 

@@ -103,14 +103,23 @@ func TestAnOperatorSeesWhoIsThrottledAndRefills(t *testing.T) {
 	v.click("Refill the budgets")
 	v.waitUntil(`document.querySelector("[aria-label=Budgets] [title='2,000,000']").innerText === "2M"`)
 
-	// The form adds a quota x, and a rate x for the tenant a:b. The other budgets keep all their settings.
+	// The form adds a quota x, and a rate x for the tenant a:b, which keeps the tokens that each tenant has.
+	// The other budgets keep all their settings.
 	v.click("Edit…")
 	v.pictures("form")
 	v.typeInto("quotas", v.evalText(`document.querySelector("[name=quotas]").value`)+"\nx=5/hour")
 	v.typeInto("share_budgets", v.evalText(`document.querySelector("[name=share_budgets]").value`)+"\na:b:x=1k/s")
 	v.click("Save the settings")
-	v.waitForText("5 each hour", "Each tenant: tokens 1M/2400h. a:b: x 1,000/s. ops: none.",
-		"Saved, with warnings")
+	v.waitForText("5 each hour", "Each tenant: tokens 1M/2400h. a:b: tokens 1M/2400h, x 1,000/s. ops: none.")
+	v.waitUntil(`!document.querySelector("dialog[open]")`)
+
+	// Removing that copy forgets what the tenant has used of it, so the console warns.
+	v.click("Edit…")
+	v.typeInto("share_budgets",
+		v.evalText(`document.querySelector("[name=share_budgets]").value.replace(/\na:b:tokens=.*/, "")`))
+	v.click("Save the settings")
+	v.waitForText("Each tenant: tokens 1M/2400h. a:b: x 1,000/s. ops: none.",
+		"Saved, with warnings", "may have used some of the budget tokens; that is forgotten")
 	v.click("Close")
 	const want = `"zone":"America/Los_Angeles","counts":"tokens"},"tokens":{"rate":"2000000/24h","debt_max":9000000}`
 	if now := s.mustRequest("GET", "semaphores/llm", ""); !strings.Contains(now, want) {
