@@ -306,7 +306,6 @@ func warnOfLiftedLimits(s *site) {
 	s.get(0, "anna").want(http.StatusOK)
 	s.get(0, "anna").want(http.StatusTooManyRequests) // The template sets no rate, so that of the code holds.
 
-
 	s.options = options{Concurrency: 1}
 	for range 3 {
 		s.hold(1, "ben")
