@@ -140,9 +140,14 @@ func hearEverything(s *servertest.Instance, token string) map[string]string {
 	var mu sync.Mutex
 	answers := map[string]string{}
 	var asking sync.WaitGroup
+	scraping := make(chan struct{}, 1) // The server refuses scrapes if too many overlap.
 	for _, request := range slices.Compact(requests) {
 		for _, format := range []string{"application/json", "text/plain", "text/event-stream", "application/wasm"} {
 			asking.Go(func() {
+				if request == "GET /metrics" {
+					scraping <- struct{}{}
+					defer func() { <-scraping }()
+				}
 				answer := askFrom(s, guestsAddress, request, "", token, "Accept: "+format)
 				mu.Lock()
 				defer mu.Unlock()
