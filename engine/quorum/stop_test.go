@@ -2,8 +2,10 @@ package quorum_test
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -192,13 +194,19 @@ func TestAStateThatLacksAnEntryKeepsNoBudget(t *testing.T) {
 	})
 }
 
-// A leader of the last release deletes its name as it stops, and leaves any record of an earlier stop alone.
+// A leader of the last release deletes its name as it stops, and leaves any record of an earlier stop alone. A stop
+// on nodes that had an append-only file records no counts of saves, so nobody has replaced their snapshots.
 func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
-	for name, stop := range map[string]string{"no record": "", "the record of an earlier stop": "7"} {
+	for name, stop := range map[string]string{
+		"no record":                     "",
+		"the record of an earlier stop": "7 1 1 1",
+		"no counts of saves":            "TERM",
+	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				first := s.lead("first")
-				first.mustCommit(quorum.Entry{quorum.KeyLeader, ""}, quorum.Entry{"stop", stop})
+				record := strings.ReplaceAll(stop, "TERM", fmt.Sprint(first.lastReign.Term()))
+				first.mustCommit(quorum.Entry{quorum.KeyLeader, ""}, quorum.Entry{"stop", record})
 				first.crash()
 				s.saveToDisk(all...)
 				s.rebootNodes()
