@@ -5,8 +5,8 @@ const typescript = require("typescript-eslint")
 
 module.exports = [
   js.configs.recommended,
-  {files: ["web/static/**", "web/docs/**"], languageOptions: {globals: globals.browser}},
-  {files: ["**/*.{js,mjs,cjs}"], ignores: ["web/static/*.js", "web/docs/*.js"], languageOptions: {globals: globals.node}},
+  {files: ["web/console/**", "web/static/**", "web/docs/**"], languageOptions: {globals: globals.browser}},
+  {files: ["**/*.{js,mjs,cjs}"], ignores: ["web/{console,static,docs}/*.js"], languageOptions: {globals: globals.node}},
   ...typescript.configs.recommended.map(config => ({...config, files: ["**/*.ts"]})),
   // The policy ABI fixes the parameters of evaluate.
   {files: ["policies/**/*.ts"], rules: {"@typescript-eslint/no-unused-vars": ["error", {args: "none"}]}},

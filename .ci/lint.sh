@@ -7,6 +7,7 @@ cd "$(dirname "$0")/.." || exit
 baseline=4e410f4223076823166ae50eefed56030075486b
 # A file keeps its exemption when it moves. These expressions turn its path at $baseline into today's.
 moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#deploy/tests/conformance/\1#'
+moves+='; /README|permitd/!s#^web/static/#web/console/#'
 go=${GO:-go}
 tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
 golangci_version=2.12.2
@@ -77,7 +78,7 @@ lint_python() {
 
 lint_javascript() {
 	select_new '*.js' '*.mjs' '*.cjs' '*.ts' && NODE_PATH=$venv/node_modules check eslint --config .ci/eslint.config.cjs "${files[@]}"
-	select_new 'web/static/*.js' 'web/docs/*.js' && check tsc_only "${files[@]}"
+	select_new 'web/console/*.js' 'web/static/*.js' 'web/docs/*.js' && check tsc_only "${files[@]}"
 }
 
 # tsc_only drops the errors in files that are merely imported, which tsc has no option for.

@@ -1,6 +1,7 @@
 // Package web is what people see in a browser: the console at /, and the documentation at /docs/. The console is the
-// files in static/ as they are, without a build step, and the libraries in vendor/. The source of the documentation is
-// the Markdown in docs/, whose commands and programs are run by the tests.
+// files in console/ as they are, without a build step, and the libraries in vendor/. The JavaScript client in static/
+// is served beside them. The source of the documentation is the Markdown in docs/, whose commands and programs are run
+// by the tests.
 package web
 
 import (
@@ -20,7 +21,7 @@ import (
 	"time"
 )
 
-//go:embed docs static vendor/*.mjs vendor/*.js vendor/*.css vendor/*.LICENSE
+//go:embed console docs static vendor/*.mjs vendor/*.js vendor/*.css vendor/*.LICENSE
 var files embed.FS
 
 // These are the values of the Content-Security-Policy (CSP) header. No page may load anything from another host. The
@@ -45,18 +46,18 @@ func Handler() http.Handler {
 	mux := http.NewServeMux()
 	// With preload links, a browser fetches all of the console's modules at once, instead of import by import.
 	var preloadLinks strings.Builder
-	assets := list("static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js",
+	assets := list("console", "static", "vendor", "docs/style.css", "docs/search.js", "docs/copy.js",
 		"docs/highlight.js", "docs/explorer.js", "docs/pictures")
 	for _, name := range assets {
-		urlPath := strings.TrimPrefix(name, "static/")
+		urlPath := strings.TrimPrefix(strings.TrimPrefix(name, "console/"), "static/")
 		mux.Handle("GET /"+urlPath, fileHandler(name, read(name), ""))
-		isConsoleScript := strings.HasPrefix(name, "static/") && strings.HasSuffix(name, ".js") &&
-			name != "static/limiter.js" // That module is for web servers.
+		isConsoleScript := strings.HasPrefix(name, "console/") && strings.HasSuffix(name, ".js") ||
+			name == "static/permitd.js"
 		if strings.HasSuffix(name, ".mjs") || isConsoleScript {
 			fmt.Fprintf(&preloadLinks, "<link rel=\"modulepreload\" href=%q>\n", urlPath)
 		}
 	}
-	index := bytes.Replace(read("static/index.html"), []byte("</head>"), []byte(preloadLinks.String()+"</head>"), 1)
+	index := bytes.Replace(read("console/index.html"), []byte("</head>"), []byte(preloadLinks.String()+"</head>"), 1)
 	sum := sha256.Sum256(importMap.FindSubmatch(index)[1])
 	csp := fmt.Sprintf(consoleCSP, base64.StdEncoding.EncodeToString(sum[:]))
 	mux.Handle("GET /{$}", fileHandler("index.html", index, csp))

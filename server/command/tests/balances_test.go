@@ -117,7 +117,7 @@ func TestARefillOfOverAYearIsNotToldAsAboutAYear(t *testing.T) {
 // refusal is null.
 const readInConsole = `
 import {readFileSync} from "node:fs"
-import {readBudgets, writeBudgets} from "../../../web/static/syntax.js"
+import {readBudgets, writeBudgets} from "../../../web/console/syntax.js"
 console.log(JSON.stringify(JSON.parse(readFileSync(0)).map(fields => {
   let read
   try { read = readBudgets({...writeBudgets({}), ...fields}) } catch { return null }
