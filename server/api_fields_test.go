@@ -129,6 +129,11 @@ func fieldSamples(place string) map[string]fieldSample {
 			inGo:   &client.Request{NestedIn: "none"},
 			effect: func(a *acquire) { a.NestedIn = "none" },
 		},
+		"per_user": {
+			json:   message{"per_user": true},
+			inGo:   &client.Request{PerUser: true},
+			effect: func(a *acquire) { a.PerUser = true },
+		},
 		"supersede": {
 			json:   message{"supersede": "main"},
 			inGo:   &client.Request{Supersede: "main"},

@@ -242,6 +242,7 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 	}
 	sem.creator = record.Creator
 	sem.creatorRealm = record.CreatorRealm
+	sem.perUser = record.PerUser
 	sem.template = record.Template
 	sem.pool = slots.NewPool()
 	if record.Named != nil {

@@ -67,6 +67,8 @@ type semaphoreRecord struct {
 	// Named is what requests have added to Definition. The usageRecord has the buckets of its rates. A leader of
 	// release 0.22 ignores and erases both, and the next request adds its own again.
 	Named *Named `json:"na,omitempty"`
+	// PerUser is erased by a leader of release 0.22, until the limiter's next request.
+	PerUser bool `json:"pu,omitempty"`
 }
 
 // undeclaredRecord says when a semaphore was undeclared, and by whom.
@@ -288,6 +290,7 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 		SlotNames:    sem.pool.Names,
 		Creator:      sem.creator,
 		CreatorRealm: sem.creatorRealm,
+		PerUser:      sem.perUser,
 		Promotions:   sem.promotions,
 		Named:        sem.addedOrNil(),
 	}

@@ -204,7 +204,7 @@ export class Limiter {
    * @returns {Promise<Lease>}
    */
   async #acquire(semaphore, request, limit) {
-    const lease = await this.#client.acquire(semaphore, request)
+    const lease = await this.#client.acquire(semaphore, {...request, perUser: true})
     if (lease.slots.some(slot => slot >= limit) && !lease.overLimit) {
       this.#shared.warnOnce("raised", `has concurrency ${this.#concurrency}, but a template or a declaration ` +
         "overrides it with a higher limit; see `permitd template ls`")

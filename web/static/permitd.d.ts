@@ -72,6 +72,8 @@ export interface Request {
   supersede?: string
   /** Revokes their leases, too, and waits until those have ended. */
   supersedeHolders?: boolean
+  /** Says that the name ends in a user's ID. It then stays out of the metrics, and a new limit replaces the old one. */
+  perUser?: boolean
   /** Ends the wait, and later the signal of the lease. */
   signal?: AbortSignal
   /** Called when the request is in line, when its place has changed, and when the server cannot be reached. */
@@ -79,7 +81,7 @@ export interface Request {
 }
 
 /** What consume takes. Neither peek nor refill can be combined with wait or cost. */
-export interface ConsumeRequest extends Omit<Request, "releaseOnDisconnect"> {
+export interface ConsumeRequest extends Omit<Request, "releaseOnDisconnect" | "perUser"> {
   /** Only returns the balances, even if they are 0. It charges nothing, creates no semaphore and replaces no rate. */
   peek?: boolean
   /**

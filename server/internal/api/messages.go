@@ -47,7 +47,7 @@ const (
 // nested_in, for example, only if that feature is listed.
 var Features = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
-	"rate", "rate_list", "peek", "refill",
+	"rate", "rate_list", "peek", "refill", "per_user",
 }
 
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
@@ -74,6 +74,9 @@ type (
 		// If true, other calls with this key and `exclusive_key` get `key_in_use` while this call is connected. It
 		// needs `key` and `call`.
 		ExclusiveKey bool `json:"exclusive_key,omitempty"`
+		// True if the name ends in the id of one of your users. It then gets no label of its own in the metrics, and
+		// `limit` replaces a different limit that your earlier requests have named.
+		PerUser bool `json:"per_user,omitempty"`
 	}
 	AttachMessage struct {
 		Head
@@ -134,7 +137,7 @@ type (
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
-		// `unfinished`, `stay`, `rate`, `rate_list`, `peek` and `refill` the server supports.
+		// `unfinished`, `stay`, `rate`, `rate_list`, `peek`, `refill` and `per_user` the server supports.
 		Features []string `json:"features"`
 		// An id that differs for each start of a server.
 		Replica string `json:"replica,omitempty"`

@@ -127,6 +127,7 @@ func (c *channel) acquire(m *api.AcquireMessage) error {
 	acquire.Revocable = c.revocable
 	acquire.ExclusiveKey = m.ExclusiveKey
 	acquire.NestedIn = m.NestedIn
+	acquire.PerUser = m.PerUser
 	r := &channelRequest{
 		state:  stateWaiting,
 		ref:    m.Ref,

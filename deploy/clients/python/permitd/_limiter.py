@@ -154,7 +154,7 @@ class _BaseLimiter(Generic[LeaseT]):
         wait = seconds(options.get("wait", CONCURRENCY_WAIT if concurrency else 0))
         self._options: dict[str, Any] = {**options, "wait": wait}
         if concurrency:
-            self._options["limit"] = concurrency
+            self._options |= {"limit": concurrency, "per_user": True}
         # _model is never sent. Calls without overrides copy it, so that its options are checked only once.
         self._model = self._ask(self._options)
         self._state = _shared_state(client, name, (self._options, fail_open, self._unavailable_after))
