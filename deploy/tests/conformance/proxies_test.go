@@ -59,8 +59,8 @@ func (k *ask) isRejected(part string) {
 }
 
 // loseRoute kills the server of a request that waits behind reverseProxy. It returns when the client has retried the
-// 404.
-func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
+// 404. While isSlow is true, each handshake is delayed by a little more than Chromium delays it after many failures.
+func loseRoute(t *testing.T, a *actor, isSlow *atomic.Bool) (s *permitd, holder event, waiter *ask) {
 	s = start(t, "--data", t.TempDir())
 	a.connect("anna", s.url, "")
 	holder = a.request("anna", "gpu", request{Limit: 1, TTL: anHour}).expect("granted")
@@ -70,6 +70,9 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 		// Firefox makes most of its attempts with a plain request alone.
 		if (r.Header.Get("Upgrade") == "") == strings.Contains(t.Name(), "Firefox") {
 			handshakes.Add(1)
+		}
+		if isSlow.Load() && r.Header.Get("Upgrade") != "" {
+			time.Sleep(5100 * time.Millisecond)
 		}
 		pass(w, r)
 		answered.Add(1)
@@ -89,7 +92,7 @@ func loseRoute(t *testing.T, a *actor) (s *permitd, holder event, waiter *ask) {
 }
 
 func outlastMissingRoute(t *testing.T, a *actor) {
-	s, holder, waiter := loseRoute(t, a)
+	s, holder, waiter := loseRoute(t, a, new(atomic.Bool))
 	s.start()
 	s.breaks("gpu", holder, "")
 	waiter.expect("granted")
@@ -98,7 +101,8 @@ func outlastMissingRoute(t *testing.T, a *actor) {
 
 func giveUpDeletedRoute(t *testing.T, a *actor) {
 	began := time.Now()
-	s, _, waiter := loseRoute(t, a)
+	var isSlow atomic.Bool
+	s, _, waiter := loseRoute(t, a, &isSlow)
 	a.request("ben", "gpu", request{Wait: "0ms"}).isRejected("404")
 	a.request("ben", "gpu", request{Wait: "500ms"}).isRejected("404")
 	a.request("ben", "gpu", request{Timeout: "1ms"}).isRejected("404")
@@ -110,7 +114,9 @@ func giveUpDeletedRoute(t *testing.T, a *actor) {
 		t.Errorf("got the error after %v, want a URL that has never worked to fail at once", took)
 	}
 
+	isSlow.Store(strings.Contains(t.Name(), "/JavaScript_in_Node")) // Node stands in for Chromium at its slowest.
 	waiter.isRejected("404")
+	isSlow.Store(false)
 	if took := time.Since(began); took < 30*time.Second {
 		t.Errorf("got the error after %v, want 30 s of retries", took)
 	}
