@@ -388,6 +388,8 @@ func (v *browserTab) assertAccessible(name string) {
 		r => r.violations.flatMap(v => v.nodes.map(n => v.id + ": " + n.target + " " + n.failureSummary)).join("\n"))`
 	axe := string(readPage(v.t, "../testdata/axe.min.js"))
 	v.runActions(chromedp.Evaluate[chromedp.Void]("if (!window.axe) {" + axe + "}"))
+	// A page hears of another theme or size only with its next frame.
+	v.runActions(chromedp.Evaluate[chromedp.Void]("new Promise(requestAnimationFrame)", chromedp.EvalAwaitPromise))
 	found, err := chromedp.Run(v.ctx, chromedp.Evaluate[string](run, chromedp.EvalAwaitPromise))
 	if err != nil || found != "" {
 		v.t.Errorf("%s: want no accessibility violations, got the error %v and these:\n%s", name, err, found)
