@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -42,17 +43,21 @@ func WarnerOf(cmd *cobra.Command) func(string) {
 // WarningLog returns a logger for a client that passes the server's warnings to warn. It drops all other records,
 // because the commands print their own messages about a wait.
 func WarningLog(warn func(string)) *slog.Logger {
-	return slog.New(warningHandler{slog.DiscardHandler, warn})
+	return slog.New(warningHandler{slog.DiscardHandler, warn, new(sync.Mutex)})
 }
 
 type warningHandler struct {
 	slog.Handler
 	warn func(string)
+	// mu lets concurrent requests call warn one at a time.
+	mu *sync.Mutex
 }
 
 func (warningHandler) Enabled(context.Context, slog.Level) bool { return true }
 
 func (h warningHandler) Handle(_ context.Context, r slog.Record) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	for a := range r.Attrs {
 		if a.Key == "warning" {
 			h.warn(a.Value.String())

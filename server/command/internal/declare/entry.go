@@ -39,6 +39,9 @@ type definitionEntry struct {
 
 	// applied says that the server has confirmed the entry's new definition.
 	applied bool
+	// storedRev and storeErr are the result of the latest call of store.
+	storedRev int64
+	storeErr  error
 	// unpinned is the definition on the server before Importer.pin. It is nil until then, and in a dry run.
 	unpinned *client.Definition
 

@@ -1,6 +1,7 @@
 package declare
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -18,7 +19,7 @@ import (
 // for as long as the server has it. So the name changes only once if that definition is written before the others, and
 // removed after them. Three rules ensure that:
 //
-//  1. A definition is written before the templates that it overrides (inWriteOrder).
+//  1. A definition is written before the templates that it overrides (inWriteOrder, independentBatches).
 //  2. If a write fails, the templates that could reach its names are not written (checkOverridesStored).
 //  3. Removals follow all writes, and a definition is removed after the templates that it overrides (inRemovalOrder).
 
@@ -39,6 +40,26 @@ func inWriteOrder(entries []*definitionEntry) []*definitionEntry {
 	semaphores, templates := entries[:first], entries[first:]
 	precedes := func(template, e *definitionEntry) bool { return lint.TakesNames(template.name, e.name) }
 	return slices.Concat(semaphores, sortTopologically(templates, templates, precedes))
+}
+
+// batchMax is the most entries of a batch. A batch is reported when all of it is written.
+const batchMax = 128
+
+// independentBatches divides the result of inWriteOrder into batches whose entries may be written in any order.
+func independentBatches(entries []*definitionEntry) iter.Seq[[]*definitionEntry] {
+	return func(yield func([]*definitionEntry) bool) {
+		start := 0
+		for i, e := range entries {
+			mustPrecede := func(earlier *definitionEntry) bool { return overrides(earlier.section, earlier.name, e.name) }
+			if i-start == batchMax || e.section == sectionTemplates && slices.ContainsFunc(entries[start:i], mustPrecede) {
+				if !yield(entries[start:i]) {
+					return
+				}
+				start = i
+			}
+		}
+		yield(entries[start:])
+	}
 }
 
 // inRemovalOrder applies rule 3.

@@ -216,7 +216,7 @@ templates: {'*': *two, a*: *two, ab*: *two, z*: *two}`
 	}
 }
 
-func TestARefusedLoweringHoldsNothingBackAndEachWriteIsReportedBeforeTheNext(t *testing.T) {
+func TestARefusedLoweringHoldsNothingBackAndEachBatchIsReportedBeforeTheNext(t *testing.T) {
 	t.Parallel()
 	s := permitdtest.Start(t)
 	mustImport(t, s.Client, "templates: {ab*: {limit: 5}, old*: {limit: 1}}")
@@ -234,8 +234,9 @@ func TestARefusedLoweringHoldsNothingBackAndEachWriteIsReportedBeforeTheNext(t *
 		t.Errorf("got %v, want a refused lowering", err)
 	}
 	want := []string{
-		"PUT", "changed the template ab*", "PUT", "declared the template a*",
-		"PUT", "declared the template unrelated*", "DELETE", "removed the template old*",
+		"PUT", "changed the template ab*",
+		"PUT", "PUT", "declared the template a*", "declared the template unrelated*",
+		"DELETE", "removed the template old*",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("writes and reports (-want +got):\n%s", diff)

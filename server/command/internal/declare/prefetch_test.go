@@ -102,3 +102,42 @@ func TestAListWithModulesOfItsFileIsCheckedOnce(t *testing.T) {
 		t.Errorf("got %+v and %d PUTs, want no error and %d", got, puts.Load(), modules+entries)
 	}
 }
+
+// The gateway holds the first write back until the last has arrived, and in one case also refuses a write once.
+func TestEntriesAreWrittenSideBySideAndReportedInOrder(t *testing.T) {
+	t.Parallel()
+	const entries = 20
+	for name, refused := range map[string]int64{"all are admitted": 0, "one is refused": 2 * entries} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			waiting, release := context.WithTimeout(t.Context(), testenv.Patience)
+			defer release()
+			c, _ := throughGateway(t, func(n int64) bool {
+				switch n { // The first PUT of each entry only validates it.
+				case entries + 1:
+					<-waiting.Done()
+				case 2 * entries:
+					release()
+				}
+				return n != refused
+			})
+			file := "semaphores:\n"
+			var want, got []string
+			for i := range entries {
+				file += fmt.Sprintf("  s%02d: {limit: 1}\n", i)
+				want = append(want, fmt.Sprintf("declared s%02d", i))
+			}
+			note := func(line string) { got = append(got, line) }
+			im := Importer{Report: note, Warn: note}
+
+			testenv.NoError(t, im.Import(t.Context(), c, must(Read([]byte(file), noFiles, nil))))
+
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("report (-want +got):\n%s", diff)
+			}
+			if err := waiting.Err(); !errors.Is(err, context.Canceled) {
+				t.Errorf("got %v, want the last write to overtake the first", err)
+			}
+		})
+	}
+}

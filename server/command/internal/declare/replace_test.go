@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -75,7 +76,13 @@ func mustImport(t *testing.T, c *client.Client, text string) {
 }
 
 func clientThrough(t *testing.T, s *permitdtest.Server, proxy testio.RoundTripperFunc) *client.Client {
-	c := must(client.New(client.Config{URL: s.URL, HTTP: &http.Client{Transport: proxy}}))
+	var mu sync.Mutex // An import sends several requests at once, and proxy gets them one at a time.
+	serialized := testio.RoundTripperFunc(func(r *http.Request) (*http.Response, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		return proxy(r)
+	})
+	c := must(client.New(client.Config{URL: s.URL, HTTP: &http.Client{Transport: serialized}}))
 	t.Cleanup(func() { c.Close() })
 	return c
 }
