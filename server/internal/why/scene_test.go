@@ -42,6 +42,12 @@ func (s *scene) Semaphores(_ context.Context, prefix, after string, count int) (
 	return list, more, nil
 }
 
+func (s *scene) NamesWithWaiters(_ context.Context, after string, count int) ([]string, error) {
+	names := s.state.NamesWithWaiters(s.now, after, count)
+	s.largest = max(s.largest, len(names))
+	return names, nil
+}
+
 func (s *scene) Leases(_ context.Context, f engine.LeaseFilter) ([]engine.LeaseInfo, bool, error) {
 	list, more, err := s.state.Leases(s.now, f.Semaphore, f.Holder, f.OlderThan, f.After, f.Count)
 	s.largest = max(s.largest, len(list))

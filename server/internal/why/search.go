@@ -132,10 +132,18 @@ func (r *reader) exists(name string) bool {
 func (r *reader) scan(visit func(*engine.WaiterInfo)) {
 	r.nesting = newNesting(r.leases(""))
 	left := searchMax
-	for sem := range r.semaphores("") {
-		if sem.Status.Waiting > 0 {
-			left -= r.scanQueue(sem.Name, left, visit)
+	for after := ""; ; {
+		names, err := r.source.NamesWithWaiters(r.ctx, after, pageSize)
+		r.recordError(err)
+		for _, name := range names {
+			if r.asker.Sees(name) {
+				left -= r.scanQueue(name, left, visit)
+			}
 		}
+		if r.err != nil || len(names) < pageSize {
+			return
+		}
+		after = names[pageSize-1]
 	}
 }
 

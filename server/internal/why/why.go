@@ -41,6 +41,7 @@ const (
 type Source interface {
 	Semaphore(ctx context.Context, name string) (engine.Semaphore, error)
 	Semaphores(ctx context.Context, prefix, after string, count int) ([]engine.Semaphore, bool, error)
+	NamesWithWaiters(ctx context.Context, after string, count int) ([]string, error)
 	Template(ctx context.Context, pattern string) (semaphore.Template, error)
 	Leases(ctx context.Context, f engine.LeaseFilter) ([]engine.LeaseInfo, bool, error)
 	WaitersAfter(ctx context.Context, name string, after engine.WaiterInfo, count int) ([]engine.WaiterInfo, error)
