@@ -17,6 +17,9 @@ import (
 
 // script plays the server against a channel without a connection. The clock stands still between the steps.
 type script struct {
+	// priority is that of the next calls.
+	priority int
+
 	t   *testing.T
 	ch  *channel
 	now time.Duration
@@ -41,7 +44,7 @@ func (s *script) acquire() *Lease { return s.call(waitMax, 0) }
 // call begins a request whose caller gives up after patience, or never if that is 0.
 func (s *script) call(wait, patience time.Duration) *Lease {
 	l := &Lease{
-		channel: s.ch, semaphore: "db", request: Request{Wait: wait}, patience: patience,
+		channel: s.ch, semaphore: "db", request: Request{Wait: wait, Priority: s.priority}, patience: patience,
 		answer: make(chan error, 1), done: make(chan struct{}),
 	}
 	l.ctx, l.cancel = context.WithCancelCause(s.t.Context())

@@ -6,7 +6,7 @@ package client
 // call twice as often as the server answers. If all requests were sent, the server would be 3 s behind after 3 s, and
 // from then on serve only callers who have left.
 //
-// So only a window of requests may be unread by the server. Further requests wait here, in order, where giving up
+// So only a window of requests may be unread by the server. Further requests wait in a backlog, where giving up
 // costs nothing. Releases, cancels, attaches and further attempts pass them.
 //
 // An answer shows that the server has read a request, but it also waits for the nodes and the policy. So a busy client
@@ -71,8 +71,8 @@ type window struct {
 	excusedDelay time.Duration
 	// futileMarkers counts the markers in a row that were late although the window had its smallest size.
 	futileMarkers int
-	// unsent has the requests that wait for room, oldest first. Their callers may have left.
-	unsent []*Lease
+	// unsent has the requests that wait for room.
+	unsent backlog
 	// overrun says that a caller has left before its turn, and that unsent has not been empty since.
 	overrun bool
 }
@@ -110,7 +110,11 @@ func (w *window) reset() {
 
 // sendWhenRoom sends the first attempt of a request, now or once the server has read enough.
 func (ch *channel) sendWhenRoom(l *Lease, now time.Duration) {
-	ch.window.unsent = append(ch.window.unsent, l)
+	if w := &ch.window; len(w.unsent) == 0 && w.hasRoom(now) && !ch.closed {
+		ch.sendRequest(l, now)
+	} else {
+		w.unsent.add(l)
+	}
 	ch.fillWindow(now)
 	l.heldBack = l.attempts == 0
 }
@@ -142,7 +146,7 @@ func (w *window) adapt(now, readDelay time.Duration) {
 	delay := w.markerDelay(now)
 	slow := delay > markerLate
 	// A fast server can read a whole calm window within readLateCalm, and still be too slow for the callers.
-	overflows := w.size == windowCalm && w.overrun && w.unread()+len(w.unsent) > windowCalm
+	overflows := w.size == windowCalm && w.overrun && w.unread()+w.unsent.count() > windowCalm
 	if slow && len(w.unsent) > 0 && (readDelay > readLateCalm || overflows && readDelay > readLate) {
 		w.spikeEnd = now + spikeLength
 	}
@@ -184,7 +188,7 @@ func (w *window) countFutile(late bool) bool {
 func (ch *channel) fillWindow(now time.Duration) {
 	w := &ch.window
 	for len(w.unsent) > 0 && w.hasRoom(now) && !ch.closed {
-		l := w.takeOldest()
+		l := w.takeNext()
 		if !l.withdrawn() && (!w.overrun || !l.shortOfTime(now)) {
 			l.sentAt = now
 			ch.sendRequest(l, now)
@@ -197,17 +201,12 @@ func (ch *channel) fillWindow(now time.Duration) {
 	}
 }
 
-// takeOldest removes the first request from unsent, and updates overrun.
-func (w *window) takeOldest() *Lease {
-	l := w.unsent[0]
-	w.unsent[0] = nil
-	if len(w.unsent) == 1 {
-		w.unsent = w.unsent[:0] // Keeping the array saves an allocation for each call of a calm program.
+// takeNext removes the next request from unsent, and updates overrun.
+func (w *window) takeNext() *Lease {
+	l := w.unsent.take()
+	if len(w.unsent) == 0 {
 		w.overrun = false
-		return l
-	}
-	w.unsent = w.unsent[1:]
-	if l.withdrawn() && !w.overrun {
+	} else if l.withdrawn() && !w.overrun {
 		w.overrun = true
 		w.excusedDelay = 0 // The excuse has not saved the callers, so it may hide a real spike.
 	}

@@ -57,6 +57,8 @@ func (c *windowCase) do(step []string) {
 		c.ping(millis(1), c.now+clockAhead)
 	case "after":
 		c.now += millis(1)
+	case "priority":
+		c.priority = number(1)
 	case "calls":
 		for range number(1) {
 			c.call(waitMax, millis(2))

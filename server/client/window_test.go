@@ -3,12 +3,22 @@ package client
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/internal/batch"
 )
 
 // These tests play the server with the script of clock_test.go.
@@ -54,6 +64,58 @@ func TestANewConnectionKeepsTheSizeAndTheSpikeButNoExcuse(t *testing.T) {
 	}
 }
 
+// The marker waits behind requests that the client cannot write for 600 ms. The server then reads it immediately. Had
+// that time counted as the server's, a spike would begin, and the window would shrink.
+func TestTheTimeInTheWriteQueueIsNoDelayOfTheServer(t *testing.T) {
+	t.Parallel()
+	s := newWindowScript(t)
+	s.acquireMany(markerFrom) // After this marker, the next one is due only when the window is full.
+	s.takeSent()
+	s.receive(`{"type":"pong","ref":"marker"}`)
+	s.acquireMany(windowCalm + 1)
+
+	s.writeQueue(600 * time.Millisecond)
+	s.receive(`{"type":"pong","ref":"marker","clock_ms":%d}`, s.now.Milliseconds())
+
+	if w := s.ch.window; w.size != windowCalm || w.spikeEnd != 0 {
+		t.Errorf("got the size %d and a spike until %v, want %d and no spike", w.size, w.spikeEnd, windowCalm)
+	}
+}
+
+// writeQueue runs the client's writer until the queue is empty. Its first write to the socket blocks for stall.
+func (s *script) writeQueue(stall time.Duration) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if ws, err := new(websocket.Upgrader).Upgrade(w, r, nil); err == nil {
+			_, _ = io.Copy(io.Discard, ws.NetConn())
+			_ = ws.Close()
+		}
+	}))
+	defer server.Close()
+	socket, err := net.Dial("tcp", server.Listener.Addr().String())
+	testenv.NoError(s.t, err)
+	defer func() { _ = socket.Close() }()
+	conn := s.ch.conn
+	conn.socket = &batch.Conn{Conn: socket}
+	dialer := websocket.Dialer{NetDial: func(_, _ string) (net.Conn, error) { return conn.socket, nil }}
+	conn.ws, _, err = dialer.Dial("ws://"+server.Listener.Addr().String(), nil)
+	testenv.NoError(s.t, err)
+	conn.socket.Conn = stallingConn{socket, sync.OnceFunc(func() { s.now += stall })}
+
+	close(conn.wakeWriter)
+	s.ch.write(conn)
+	conn.wakeWriter = make(chan struct{}, 1)
+}
+
+type stallingConn struct {
+	net.Conn
+	stall func()
+}
+
+func (c stallingConn) Write(data []byte) (int, error) {
+	c.stall()
+	return c.Conn.Write(data)
+}
+
 // A server without a leader answers markers, and only an ordinary ping makes the client leave it.
 func TestMarkersDoNotPutOffThePingOfASilentServer(t *testing.T) {
 	t.Parallel()
@@ -73,7 +135,8 @@ func TestMarkersDoNotPutOffThePingOfASilentServer(t *testing.T) {
 // The model is a server that reads its connection in order, at random speeds, and answers late, repeatedly or never.
 // Connections break, and callers leave. Whatever happens:
 //
-//   - first attempts arrive in the order of their calls, and none arrives after its caller has left
+//   - first attempts of one priority arrive in the order of their calls, and none arrives after its caller has left
+//   - no first attempt passes a call that began earlier, counting 10 s for each point of priority
 //   - no first attempt is sent while as many requests as the window's size are unread
 //   - a cancel is sent only for a request that was sent
 //   - every caller that stays has its request read in the end
@@ -82,6 +145,7 @@ func TestTheWindowKeepsOrderAndLosesNoCall(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := &readerModel{script: newWindowScript(t), read: map[string]bool{}, sent: map[string]bool{}}
+			m.ch.window.size = windowMin
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 300 {
 				m.step(random)
@@ -106,12 +170,12 @@ type readerModel struct {
 	// unread has the messages in the connection.
 	unread     []sentMessage
 	sent, read map[string]bool
-	lastFirst  int
 }
 
 func (m *readerModel) step(random *rand.Rand) {
 	switch n := random.IntN(100); {
 	case n < 30:
+		m.priority = random.IntN(3) - 1
 		for range random.IntN(20) {
 			m.calls = append(m.calls, m.acquire())
 		}
@@ -182,10 +246,16 @@ func (m *readerModel) checkFirstAttempt(number int) {
 			unread++
 		}
 	}
-	left := m.calls[number-1].withdrawn()
-	if number < m.lastFirst || left || unread >= m.ch.window.size {
-		m.t.Fatalf("got the request %d after %d (caller left: %v) with %d unread, want order, a caller, and under %d",
-			number, m.lastFirst, left, unread, m.ch.window.size)
+	call := m.calls[number-1]
+	if call.withdrawn() || unread >= m.ch.window.size {
+		m.t.Fatalf("got the request %d (caller left: %v) with %d unread, want a caller, and under %d",
+			number, call.withdrawn(), unread, m.ch.window.size)
 	}
-	m.lastFirst = number
+	for _, earlier := range m.calls[:number-1] {
+		headStart := time.Duration(call.request.Priority-earlier.request.Priority) * 10 * time.Second
+		mayPass := call.began-headStart <= earlier.began && headStart > 0
+		if !m.sent[earlier.ref] && !earlier.withdrawn() && !mayPass {
+			m.t.Fatalf("got the request %d with a head start of %v, want %s first", number, headStart, earlier.ref)
+		}
+	}
 }

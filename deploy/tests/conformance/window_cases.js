@@ -41,13 +41,16 @@ class Case {
   #markerSentAt
   #watchedRef
   #failure
+  #priority
 
   #receive(message) {
     socket.onmessage({data: JSON.stringify(message)})
   }
 
   #call(semaphore, options) {
-    return this.#client.acquire(semaphore, {...options, timeout: Number(options.timeout) || undefined})
+    return this.#client.acquire(semaphore, {
+      ...options, priority: this.#priority, timeout: Number(options.timeout) || undefined,
+    })
   }
 
   // A watch opens the connection, and takes no room in the window.
@@ -63,6 +66,10 @@ class Case {
 
   after(millis) {
     time += Number(millis)
+  }
+
+  priority(points) {
+    this.#priority = Number(points)
   }
 
   calls(count, timeout) {

@@ -44,6 +44,7 @@ class Case:
         self.marker_sent_at = 0
         self.watched = None
         self.watched_ref = ""
+        self.options = {}
 
     async def send(self, text):
         self.sent.append(json.loads(text))
@@ -55,7 +56,7 @@ class Case:
         self.inbox.put_nowait({name: value for name, value in message.items() if value is not None})
 
     def call(self, semaphore="db", wait=86_400_000, timeout=0):
-        call = self.client.acquire(semaphore, wait=int(wait) / 1000, timeout=int(timeout) / 1000 or None)
+        call = self.client.acquire(semaphore, wait=int(wait) / 1000, timeout=int(timeout) / 1000 or None, **self.options)
         self.tasks.append(asyncio.ensure_future(call))
         return self.tasks[-1]
 
@@ -79,6 +80,9 @@ class Case:
     async def after(self, millis):
         global clock_ms
         clock_ms += int(millis)
+
+    async def priority(self, points):
+        self.options = {"priority": int(points)}
 
     async def calls(self, count, timeout=0):
         for _ in range(int(count)):

@@ -13,7 +13,7 @@ smallest size is the link's.
 """
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 
 from ._clock import now
@@ -42,6 +42,9 @@ FUTILE_MAX_OVERRUN = 12
 EXCUSE_DECAY = 8
 # MARKER_OVERDUE is the delay from which no request has room until the marker is answered.
 MARKER_OVERDUE = 0.3
+# Each point of priority is a head start of PRIORITY_STEP, as in a server's queue.
+PRIORITY_STEP = 10.0
+PRIORITY_MAX = 100
 
 
 class Window:
@@ -61,8 +64,9 @@ class Window:
     def reset(self) -> None:
         """Empties the window at the end of a connection. The channel resumes all requests over the next one."""
         self._read = self._sent
-        # _unsent has the requests that wait for room, oldest first. Their callers may have left.
-        self._unsent: deque[Asked] = deque()
+        # _unsent has the requests that wait for room, in a lane for each priority, oldest first. No lane is empty.
+        # Their callers may have left.
+        self._unsent: defaultdict[int, deque[Asked]] = defaultdict(deque)
         # _overrun says that a caller has left before its turn, and that _unsent has not been empty since.
         self._overrun = False
         # _marker_follows is the number of the last request before the unanswered marker, or None without such a marker.
@@ -77,7 +81,10 @@ class Window:
 
     def send_when_room(self, a: Asked) -> None:
         """Sends the first attempt of a request, now or once the server has read enough."""
-        self._unsent.append(a)
+        if not self._unsent and self._has_room():
+            self._send_request(a)
+        else:
+            self._unsent[_priority_of(a)].append(a)
         self._fill()
         a.held_back = not a.attempts
 
@@ -100,7 +107,8 @@ class Window:
         delay = self._marker_delay()
         slow = delay > MARKER_LATE
         # A fast server can read a whole calm window within READ_LATE_CALM, and still be too slow for the callers.
-        overflows = self._size == SIZE_CALM and self._overrun and self._unread() + len(self._unsent) > SIZE_CALM
+        backlog = sum(map(len, self._unsent.values()))
+        overflows = self._size == SIZE_CALM and self._overrun and self._unread() + backlog > SIZE_CALM
         if slow and self._unsent and read_delay > (READ_LATE if overflows else READ_LATE_CALM):
             self._spike_end = now() + SPIKE_LENGTH
         in_spike = now() < self._spike_end
@@ -145,7 +153,7 @@ class Window:
         In a lasting spike, the oldest request is always about to time out. So once callers leave before their turn, a
         request that is short of time is not sent either, and ends at its own timeout."""
         while self._unsent and self._has_room():
-            a = self._unsent.popleft()
+            a = self._take_next()
             overrun = bool(self._unsent) and (self._overrun or a.releasing)
             if overrun and not self._overrun:
                 self._excused_delay = 0  # The excuse has not saved the callers, so it may hide a real spike.
@@ -156,3 +164,21 @@ class Window:
             self._marker_follows = self._sent
             self._marker_sent_at = now()
             self._send_marker()
+
+    def _take_next(self) -> Asked:
+        priority = min(self._unsent, key=self._turn_of) if len(self._unsent) > 1 else next(iter(self._unsent))
+        lane = self._unsent[priority]
+        if len(lane) == 1:
+            del self._unsent[priority]
+        return lane.popleft()
+
+    def _turn_of(self, priority: int) -> float:
+        """Orders the lanes. A request whose caller has left goes first, or such requests would pile up behind urgent ones."""
+        first = self._unsent[priority][0]
+        return -math.inf if first.releasing else first.began - priority * PRIORITY_STEP
+
+
+def _priority_of(a: Asked) -> int:
+    """Returns 0 for a priority that the server will refuse, which bounds the number of lanes."""
+    priority = a.message.get("priority")
+    return priority if isinstance(priority, int) and abs(priority) <= PRIORITY_MAX else 0

@@ -143,6 +143,16 @@ final class Waiter<R> implements Window.Entry {
     }
 
     @Override
+    public double beganAt() {
+        return beganAt;
+    }
+
+    @Override
+    public int priority() {
+        return (int) fields.getOrDefault("priority", 0);
+    }
+
+    @Override
     public boolean hasCallerLeft() {
         return result.isDone();
     }

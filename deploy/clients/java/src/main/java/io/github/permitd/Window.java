@@ -9,7 +9,7 @@ import java.util.Queue;
  *
  * <p>A request that was sent cannot be taken back, and releases wait behind it. Say callers have a timeout of 3 s, and
  * call twice as often as the server answers. If all requests were sent, the server would soon serve only callers who
- * have left. So further requests wait here, in order, where giving up costs nothing. All other messages pass them.
+ * have left. So further requests wait in a backlog, where giving up costs nothing. All other messages pass them.
  *
  * <p>A response shows that the server has read a request, but it also waits for the nodes and the policy. So a busy
  * client sends a marker too, which is a ping that the server answers as soon as it has read that far. While requests
@@ -54,6 +54,10 @@ final class Window {
 
     /** A call whose next attempt needs room. */
     interface Entry {
+        double beganAt();
+
+        int priority();
+
         boolean hasCallerLeft();
 
         /** Returns whether a response in a spike would come too late for an attempt that is sent now. */
@@ -66,8 +70,7 @@ final class Window {
     private final Clock clock;
     private final Runnable markerSender;
 
-    /** The calls that wait for room, oldest first. Their callers may have left. */
-    private final Queue<Entry> unsent = new ArrayDeque<>();
+    private final Backlog unsent = new Backlog();
 
     /** The calls whose further attempts wait, because {@link #CALM_SIZE} requests are unread. */
     private final Queue<Entry> repeats = new ArrayDeque<>();
@@ -105,7 +108,11 @@ final class Window {
 
     /** Has the call send its first attempt, now or once the server has read enough. */
     void sendWhenRoom(Entry call) {
-        unsent.add(call);
+        if (unsent.isEmpty() && repeats.isEmpty() && hasRoom() && !call.hasCallerLeft()) {
+            call.sendAttempt();
+        } else {
+            unsent.add(call);
+        }
         fill();
     }
 

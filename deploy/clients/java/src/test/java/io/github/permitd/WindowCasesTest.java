@@ -44,6 +44,7 @@ class WindowCasesTest {
         private final Window window = new Window(clock, this::sendMarker);
         private final TimeLimits.QueueMemory queues = new TimeLimits.QueueMemory();
         private final List<String> effectsOnWatched = new ArrayList<>();
+        private int nextPriority;
         private int requests;
         private int markers;
         private double markerSentAt;
@@ -53,6 +54,7 @@ class WindowCasesTest {
         private final class FakeCall implements Window.Entry {
             private final double beganAt = clock.now();
             private final TimeLimits limits;
+            private final int priority = nextPriority;
             private boolean sent;
             private boolean heldBack;
             private boolean queued;
@@ -66,6 +68,16 @@ class WindowCasesTest {
                 limits.start();
                 window.sendWhenRoom(this);
                 heldBack = !sent;
+            }
+
+            @Override
+            public double beganAt() {
+                return beganAt;
+            }
+
+            @Override
+            public int priority() {
+                return priority;
             }
 
             @Override
@@ -107,6 +119,7 @@ class WindowCasesTest {
             switch (step[0]) {
                 case "connect" -> window.pingTook(number(step, 1));
                 case "after" -> clock.advance(number(step, 1));
+                case "priority" -> nextPriority = (int) number(step, 1);
                 case "calls" ->
                     Stream.generate(() -> new FakeCall(DAY_MS, number(step, 2)))
                             .limit(number(step, 1))

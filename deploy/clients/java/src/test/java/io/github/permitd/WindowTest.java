@@ -22,6 +22,16 @@ class WindowTest {
         }
 
         @Override
+        public double beganAt() {
+            return 0;
+        }
+
+        @Override
+        public int priority() {
+            return 0;
+        }
+
+        @Override
         public boolean hasCallerLeft() {
             return false;
         }
