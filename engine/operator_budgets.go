@@ -82,7 +82,7 @@ func (l *leader) reportSpending(s semaphore.Spending) {
 	if len(s.Uncharged) > 0 && time.Since(l.unchargedLogged) >= time.Second {
 		l.unchargedLogged = time.Now()
 		l.cfg.Log.Warn("cost was not charged: it exceeds debt_max, or its quota window is over",
-			"semaphore", s.Semaphore, "share", s.Share,
+			"semaphore", l.state.NameForLog(s.Semaphore), "share", s.Share,
 			"user", s.Holder.Principal, "holder", s.Holder.Name, "uncharged", s.Uncharged)
 	}
 }

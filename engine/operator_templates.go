@@ -47,12 +47,12 @@ type TemplateMeter interface {
 	OfTemplate(pattern string) Meter
 }
 
-// TransientMeter is a Meter that tells apart the names that come and go; see semaphore.State.IsTransient.
-type TransientMeter interface {
+// NameKindMeter is a Meter that tells apart the names that come and go, or may be personal; see semaphore.NameKind.
+type NameKindMeter interface {
 	Meter
-	// WithTransience returns the Meter for the events of one leader's semaphores. That Meter may call isTransient only
+	// WithNameKinds returns the Meter for the events of one leader's semaphores. That Meter may call kindOf only
 	// while it is given such an event.
-	WithTransience(isTransient func(semaphore string) bool) Meter
+	WithNameKinds(kindOf func(name string) semaphore.NameKind) Meter
 }
 
 // meterOf returns the Meter for a semaphore.

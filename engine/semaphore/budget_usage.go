@@ -301,9 +301,13 @@ func usageReport(semaphores []*semaphore, u Usage) *Report {
 }
 
 // label returns what a warning calls sem. Libraries log each text once, and a program may have a name for each of its
-// users. So all semaphores of a template have one label, and so have all that got their rate from requests.
+// users. So all semaphores of a template have one label, and so have all that got their rate from requests, and all
+// of limiters.
 func (sem *semaphore) label() string {
-	if sem.hasCallersRate() {
+	switch {
+	case sem.kind() == NameOfLimiter:
+		return cmp.Or(sem.template, GroupOf(sem.name), "a limiter's semaphore")
+	case sem.hasCallersRate():
 		return "a semaphore with a caller's rate"
 	}
 	return cmp.Or(sem.template, sem.name)

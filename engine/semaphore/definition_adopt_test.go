@@ -137,7 +137,7 @@ func (m *adoptionModel) operatorSetsRate() bool {
 // defineByOperator applies a new definition, which overrides only what it sets.
 func (m *adoptionModel) defineByOperator(by definer, d Definition, hasExtra bool) {
 	if m.definer == byCallers {
-		m.added = Named{Limit: m.def.Limit % LimitMax}
+		m.added = Named{Limit: m.def.Limit % LimitMax, LimitOwner: m.creator.owner()}
 		m.limitNamedAt = m.now
 		if b, ok := m.def.LimitsOrNone().Budgets[rateBudget]; ok {
 			m.addRate(Acquire{Rate: &b, Holder: m.creator})
@@ -154,12 +154,12 @@ func (m *adoptionModel) keepNamed(dropsLimit, dropsRate bool) {
 		m.added.Limit = 0
 	}
 	if dropsRate {
-		m.added = Named{Limit: m.added.Limit}
+		m.added = Named{Limit: m.added.Limit, LimitOwner: m.added.LimitOwner}
 		clear(m.promised)
 	}
 	for _, a := range slices.Backward(m.waiters) {
 		if a.Limit != 0 && m.added.Limit == 0 && !m.operatorSetsLimit() {
-			m.added.Limit, m.limitNamedAt = a.Limit, m.now
+			m.added.Limit, m.added.LimitOwner, m.limitNamedAt = a.Limit, a.Holder.owner(), m.now
 		}
 		if a.Rate != nil && m.added.Rates == nil && !m.operatorSetsRate() {
 			m.addRate(a)
@@ -197,6 +197,9 @@ func (m *adoptionModel) add(a Acquire) *Error {
 	}
 	if addsLimit {
 		m.seen["limit added"]++
+		if m.added.Limit == 0 {
+			m.added.LimitOwner = a.Holder.owner()
+		}
 		m.added.Limit, m.limitNamedAt = a.Limit, m.now
 	}
 	if addsRate && m.added.Rates == nil {
@@ -487,7 +490,10 @@ func (m *adoptionModel) compareAdded(got *Named) {
 		m.added.Limit = 0
 	}
 	if got.Rates == nil && !rateInUse && m.now >= m.rateNamedAt+time.Minute {
-		m.added = Named{Limit: m.added.Limit} // If the bucket was not full, judgeGrant finds out.
+		m.added = Named{Limit: m.added.Limit, LimitOwner: m.added.LimitOwner} // If the bucket was not full, judgeGrant finds out.
+	}
+	if m.added.Limit == 0 {
+		m.added.LimitOwner = ""
 	}
 	if !reflect.DeepEqual(*got, m.added) {
 		m.Fatalf("got the additions %+v, want %+v beside %+v from %s", *got, m.added, m.def, m.definer)

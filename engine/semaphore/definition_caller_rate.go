@@ -19,8 +19,8 @@ import (
 // The creator names 10/h,burst=2: sms has 2 tokens. Another user who names any other rate gets ErrLimitMismatch.
 // definition_rate_overlap.go says what happens if a replaced rate is named again.
 
-// replacementPause is the shortest time between two replacements of a rate while more than itemsPerSlice requests wait.
-// A replacement may walk the queue, so one caller could otherwise stall the leader by alternating between two rates.
+// replacementPause is the shortest time between two replacements of a rate or a limit while more than itemsPerSlice
+// requests wait. A replacement may walk the queue, so one caller could otherwise stall the leader by alternating.
 const replacementPause = time.Second
 
 // definedByCallers reports whether sem has its definition from requests, and not from an operator or a template.
@@ -123,24 +123,24 @@ func (s *State) setRateHistory(sem *semaphore, history rateHistory) {
 }
 
 // revised returns sem, which callers have defined, if a leaves its definition alone. Otherwise it returns a preview
-// with the rates or the first limit of a. The request is checked against that preview before create applies it.
+// with the rates or the limit of a. The request is checked against that preview before create applies it.
 func (s *State) revised(sem *semaphore, a *Acquire) (*semaphore, *Error) {
-	addsLimit := a.Limit != 0 && a.Limit != LimitMax && sem.hasOnlyCallersRate()
+	setsLimit := (isLimit(a.Limit) && sem.hasOnlyCallersRate()) || s.replacesLimit(sem, a, sem.def.Limit)
 	rates, _, err := s.planRates(sem, a)
 	if err != nil {
 		return nil, err
 	}
-	if !addsLimit && rates == nil {
+	if !setsLimit && rates == nil {
 		return sem, nil
 	}
 	d := sem.def
-	if addsLimit {
+	if setsLimit {
 		d.Limit = a.Limit
 	}
 	if rates != nil {
 		d = withRates(d, rates)
 	}
-	if !sem.def.HasBudgets() {
+	if rates != nil && !sem.def.HasBudgets() {
 		if err := s.makeRoomForRate(a, sem); err != nil {
 			return nil, err
 		}
@@ -163,17 +163,10 @@ func (sem *semaphore) rateMismatch() *Error {
 	}
 }
 
-// IsTransient reports whether a name has a rate from a request, or has no semaphore at all. Such names come and go
-// quickly, for example one for each visitor of a site.
-func (s *State) IsTransient(name string) bool {
-	sem, ok := s.semaphores.Get(name)
-	return !ok || sem.hasCallersRate()
-}
-
-// applyRevision gives sem the definition d, which revised has made. Replacing a rate keeps the revision. Otherwise
-// callers that alternate between two rates would make every conditional change of an operator fail.
+// applyRevision gives sem the definition d, which revised has made. Replacing a rate or a limit keeps the revision.
+// Otherwise callers that alternate between two would make every conditional change of an operator fail.
 func (s *State) applyRevision(sem *semaphore, d Definition) {
-	if d.Limit != sem.def.Limit || !sem.def.HasBudgets() {
+	if isLimit(d.Limit) != isLimit(sem.def.Limit) || d.HasBudgets() != sem.def.HasBudgets() {
 		sem.rev++
 	}
 	sem.budgets.Inherit(inheritedBuckets(&sem.budgets, d.LimitsOrNone().Budgets))

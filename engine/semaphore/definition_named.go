@@ -21,6 +21,8 @@ import (
 // Named is the limit and the rates that requests have named. Its zero fields stand for what they have not named.
 type Named struct {
 	Limit int `json:"l,omitempty"`
+	// LimitOwner is the Holder.owner whose limiters may replace Limit.
+	LimitOwner string `json:"lo,omitempty"`
 	// Rates is sorted by period.
 	Rates []Budget `json:"r,omitempty"`
 	// Owner and OwnerRealm are the user who may replace or refill the rates.
@@ -80,6 +82,7 @@ func (sem *semaphore) named() (n Named) {
 		return Named{}
 	case isLimit(sem.def.Limit):
 		n.Limit = sem.def.Limit
+		n.LimitOwner = (&Holder{Principal: sem.creator, Realm: sem.creatorRealm}).owner()
 	}
 	n.Rates = RatesOf(&sem.def)
 	n.Owner, n.OwnerRealm = sem.creator, sem.creatorRealm
@@ -137,7 +140,10 @@ func (s *Semaphore) InForce() *Semaphore {
 // buckets of old. It changes nothing.
 func (s *State) newAdditions(sem *semaphore, d *Definition, n Named, old *budget.Balance) *additions {
 	if n.Rates == nil {
-		n = Named{Limit: n.Limit}
+		n = Named{Limit: n.Limit, LimitOwner: n.LimitOwner}
+	}
+	if n.Limit == 0 {
+		n.LimitOwner = ""
 	}
 	if n.Limit == 0 && n.Rates == nil {
 		return nil
@@ -201,7 +207,7 @@ func (s *State) redefineByOperator(sem *semaphore, d Definition, n Named) {
 		n.Limit = 0
 	case n.Limit == 0 && (sem.hasAddedLimit() || !takesLimit(&sem.def)):
 		if r := sem.queue.lastWaiter(sem.queue.len(), func(w *waiter) bool { return s.addsLimitTo(sem, w.r) }); r != nil {
-			n.Limit = r.waiter.limit
+			n.Limit, n.LimitOwner = r.waiter.limit, r.lease.Holder.owner()
 			s.rejectOtherLimits(sem, n.Limit)
 		}
 	}

@@ -60,11 +60,15 @@ func (sem *semaphore) mayAdd(a *Acquire) bool {
 func (s *State) checkAdditions(sem *semaphore, a *Acquire, i int) *Error {
 	n := sem.named()
 	addsLimit := s.addsLimit(sem, a)
-	if addsLimit && n.Limit != 0 && n.Limit != a.Limit {
-		return limitMismatchError(sem, n.Limit, a.Limit)
+	limit := a.Limit
+	if addsLimit && n.Limit != 0 && n.Limit != a.Limit && !s.replacesLimit(sem, a, n.Limit) {
+		if !sem.mayReplaceLimit(a) {
+			return limitMismatchError(sem, n.Limit, a.Limit)
+		}
+		limit = min(limit, n.Limit)
 	}
 	if addsLimit || (n.Limit != 0 && n.Limit == a.Limit) {
-		if err := sem.checkUnderLimit(a.Limit, new(requestedPermits(a, i, sem))); err != nil {
+		if err := sem.checkUnderLimit(limit, new(requestedPermits(a, i, sem))); err != nil {
 			return err
 		}
 	}
@@ -118,8 +122,11 @@ var rateCosts = []string{rateBudget}
 func (s *State) applyAdditions(sem *semaphore, a *Acquire) {
 	n, changed := sem.named(), false
 	addsLimit, addsRates := s.addsLimit(sem, a), a.Rate != nil && sem.takesRates()
-	if addsLimit && n.Limit == 0 {
-		n.Limit, changed = a.Limit, true
+	if addsLimit && (n.Limit == 0 || s.replacesLimit(sem, a, n.Limit)) {
+		if n.Limit != 0 {
+			s.rejectOtherLimits(sem, a.Limit)
+		}
+		n.Limit, n.LimitOwner, changed = a.Limit, a.Holder.owner(), true
 	}
 	if addsRates {
 		rates, history, _ := s.planRates(sem, a)

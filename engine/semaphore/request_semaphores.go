@@ -73,7 +73,7 @@ func (s *State) asDefinedBy(a *Acquire, name string, sem *semaphore) (*semaphore
 // created sem. A limit that an operator has set wins without an error.
 func (sem *semaphore) limitMismatch(a *Acquire) *Error {
 	limit := sem.def.Limit
-	if a.Limit == 0 || a.Limit == limit || !sem.definedByCallers() {
+	if a.Limit == 0 || a.Limit == limit || !sem.definedByCallers() || sem.mayReplaceLimit(a) {
 		return nil
 	}
 	return limitMismatchError(sem, limit, a.Limit)

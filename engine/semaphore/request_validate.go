@@ -53,6 +53,8 @@ func (a *Acquire) Validate() error {
 		return invalid("permits", "must name 1 to %d semaphores", SemaphoresOfLease)
 	case a.AllFree && (len(a.Wants) > 1 || a.Wants[0].Permits != 0 || a.Wait != 0):
 		return invalid("all_free", "is for one semaphore, without permits and wait")
+	case a.PerUser && len(a.Wants) > 1:
+		return invalid("per_user", "is for one semaphore")
 	case a.Wait < 0 || a.Wait > WaitMax:
 		return invalid("wait", "must be 0 to %v", WaitMax)
 	case a.TTL != 0 && a.TTL != Never && a.TTL < TTLMin:

@@ -19,7 +19,57 @@ import (
 
 func visitor(i int) string { return fmt.Sprint("/v1/semaphores/login%2F", i) }
 
-var visitorLabel = regexp.MustCompile(`semaphore="login/\d+"`)
+// visitorWithoutSlash returns the path of a name that no group can hide.
+func visitorWithoutSlash(i int) string { return fmt.Sprint("/v1/semaphores/login-", i) }
+
+var visitorLabel = regexp.MustCompile(`semaphore="login-\d+"`)
+
+// Only the prefixes of a limiter and of ten names become labels. A lock and a declared rate keep their names.
+func TestNoUserBecomesALabel(t *testing.T) {
+	t.Parallel()
+	testenv.VirtualTime(t, func(t *testing.T) {
+		var log testio.Buffer
+		s := servertest.ServeOnVirtualTime(t, func(c *server.Config) { c.Log = log.Logger() })
+		scrapes := func() string {
+			before := s.ExpectStatus(200, "GET", "/metrics", "")
+			time.Sleep(2 * monitor.SampleEvery)
+			return before + s.ExpectStatus(200, "GET", "/metrics", "")
+		}
+		s.MustAcquire("deploy%2Fprod", "limit=1")
+		s.ExpectStatus(201, "PUT", "/v1/semaphores/mail%2Fout", `{"budgets":{"requests":{"rate":"3/h"}}}`)
+		s.ExpectStatus(200, "POST", "/v1/semaphores/anna@example.com%2Fexport/consume", "rate=3/h")
+		s.ExpectStatus(422, "POST", "/v1/semaphores/upload%2Fanna@example.com/consume", "rate=3/h&cost.requests=4")
+		lease := s.MustAcquire("chat%2Fanna@example.com", "rate=3/h")
+		s.ExpectStatus(200, "POST", "/v1/semaphores/chat%2Fanna@example.com/release", "used.requests=99&lease="+lease)
+		w := s.Open()
+		w.Send(`{"type":"acquire","ref":"1","semaphore":"search/anna@example.com","limit":2,"per_user":true}`)
+		w.Expect("granted")
+		for i := range 9 {
+			s.ExpectStatus(200, "POST", visitor(i)+"@example.com/consume", "rate=3/h")
+		}
+
+		scraped := scrapes()
+
+		assert.Lacks(t, scraped, "example.com", "login/", "chat/", "upload/")
+		assert.Contains(t, scraped, `permitd_semaphore_in_use{semaphore="deploy/prod"} 1`,
+			`permitd_budget_balance{budget="requests",semaphore="mail/out"} 3`,
+			`permitd_semaphore_in_use{semaphore="search/*"} 1`,
+			`permitd_acquires_total{outcome="granted",semaphore="search/*"} 1`,
+			`permitd_acquires_total{outcome="granted",semaphore="_other"} 11`)
+		assert.Contains(t, log.String(), "cost was not charged")
+		assert.Lacks(t, log.String(), "example.com")
+
+		s.ExpectStatus(200, "POST", visitor(9)+"@example.com/consume", "rate=3/h")
+		scraped = scrapes()
+		s.ExpectStatus(200, "POST", visitor(10)+"@example.com/consume", "rate=3/h")
+		scraped += scrapes()
+
+		assert.Lacks(t, scraped, "example.com")
+		assert.Contains(t, scraped, `permitd_semaphores{semaphore="login/*"} 11`,
+			`permitd_acquires_total{outcome="granted",semaphore="login/*"} 1`,
+			`permitd_cost_total{budget="requests",semaphore="login/*"} 1`)
+	})
+}
 
 // For half an hour, 30 new visitors come in each minute. The labels begin with an allowance of 100, and gain 100 an
 // hour. The rate sms was there before the visitors, and is forgotten between its calls.
@@ -44,7 +94,7 @@ func TestVisitorsGetFewLabelsAndOtherNamesKeepTheirs(t *testing.T) {
 						s.ExpectStatus(200, "POST", "/v1/semaphores/sms/consume", "rate=5/m")
 					}
 					for i := range 30 {
-						s.ExpectStatus(visit.status, "POST", visitor(30*minute+i)+visit.path, visit.body)
+						s.ExpectStatus(visit.status, "POST", visitorWithoutSlash(30*minute+i)+visit.path, visit.body)
 					}
 					if minute%3 == 0 {
 						scrape := s.ExpectStatus(200, "GET", "/metrics", "")
@@ -69,7 +119,7 @@ func TestAmongVisitorsALockGetsItsLabelImmediatelyAndABusyRateWithinAMinute(t *t
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := servertest.ServeOnVirtualTime(t)
 		for i := range 200 {
-			s.ExpectStatus(200, "POST", visitor(i)+"/consume", "rate=5/m")
+			s.ExpectStatus(200, "POST", visitorWithoutSlash(i)+"/consume", "rate=5/m")
 		}
 
 		s.MustAcquire("lock", "limit=1")
@@ -78,7 +128,7 @@ func TestAmongVisitorsALockGetsItsLabelImmediatelyAndABusyRateWithinAMinute(t *t
 			`permitd_acquires_total{outcome="granted",semaphore="_other"} 100`)
 
 		for i := range 60 {
-			s.ExpectStatus(200, "POST", visitor(200+i)+"/consume", "rate=5/m")
+			s.ExpectStatus(200, "POST", visitorWithoutSlash(200+i)+"/consume", "rate=5/m")
 			s.ExpectStatus(200, "POST", "/v1/semaphores/search/consume", "rate=50/s")
 			time.Sleep(time.Second)
 		}

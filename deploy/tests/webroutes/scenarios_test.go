@@ -33,7 +33,7 @@ var scenarios = []struct {
 	{name: "an exception releases the permit", run: releaseAfterExceptions},
 	{name: "a lost lease cuts the response off", run: cutOffAfterALoss},
 	{name: "an abusive user leaves room for others", run: serveBesideAnAbuser},
-	{name: "known users keep their concurrency", run: keepTheOldConcurrency},
+	{name: "a new concurrency applies to known users", run: changeTheConcurrency},
 	{name: "a limit that does not hold is logged", run: warnOfLiftedLimits},
 	{name: "a full server refuses new users", run: refuseNewUsers},
 	{name: "a killed leader costs no request", run: surviveAKilledLeader},
@@ -282,21 +282,22 @@ func serveBesideAnAbuser(s *site) {
 	s.awaitPermits("abuser", running)
 }
 
-// The second process has newer code, with a higher concurrency. The test follows the advice of its warning.
-func keepTheOldConcurrency(s *site) {
+// The second process has newer code, with a higher concurrency. Each request gets the number of its own process.
+func changeTheConcurrency(s *site) {
 	s.options = options{Concurrency: 1, Rate: "100/h"}
 	s.hold(0, "anna")
 
 	s.options.Concurrency = 2
-	s.get(1, "anna").want(http.StatusTooManyRequests)
+	s.hold(1, "anna")
 	s.get(1, "anna").want(http.StatusTooManyRequests)
 
-	advice := strings.Split(s.awaitWarning(1, "known users keep 1"), "`")[1]
-	command := fmt.Sprintf(`permitd() { '%s' "$@" --url %s; }; %s`, permitdProgram, s.permitd, advice)
-	if output, err := testenv.Command("sh", "-c", command).CombinedOutput(); err != nil {
-		s.Fatalf("%s: %v\n%s", advice, err, output)
-	}
-	s.wantHeader(s.get(1, "anna").want(http.StatusOK), "RateLimit-Policy", `"requests";q=100;w=3600`)
+	s.options.Concurrency = 1
+	s.hold(0, "ben")
+	s.options.Concurrency = 2
+	s.get(1, "ben").want(http.StatusOK)
+	s.awaitPermits("ben", "1 in use, 0 waiting")
+	s.options.Concurrency = 1
+	s.get(0, "ben").want(http.StatusTooManyRequests)
 }
 
 func warnOfLiftedLimits(s *site) {

@@ -90,16 +90,16 @@ func (t *shareTotals) add(name, share string, cost map[string]int64) {
 func (m meter) Spent(s semaphore.Spending) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// Among so many visitors, an unlabelled name with a budget is nearly always one of them. Track labels the others.
-	if m.transients.allowance < 1 {
-		m.isTransient = func(string) bool { return true }
+	t := m.labelledTally(s.Semaphore) // The tally has the counters for the metrics.
+	a := m.active[s.Semaphore]        // The activity becomes the next point of the charts.
+	// A semaphore without a label is counted under _other. Such semaphores could have any number of budget names, each
+	// a time series, so their budgets are labelled _other too.
+	isOther := t == nil
+	if isOther {
+		t = m.groups[otherSemaphores]
 	}
-	t := m.tallyOf(s.Semaphore) // The tally has the counters for the metrics.
-	a := m.active[s.Semaphore]  // The activity becomes the next point of the charts.
-	// A semaphore with neither a template nor a tally of its own is counted under _other. Such semaphores could have
-	// any number of budget names, each a time series, so their budgets are labelled _other too.
 	budgetLabel := func(budget string) string {
-		if m.template == "" && m.tallies[s.Semaphore] == nil {
+		if isOther {
 			return otherSemaphores
 		}
 		return budget

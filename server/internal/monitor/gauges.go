@@ -8,6 +8,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/quorum"
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/policies"
 )
 
@@ -200,10 +201,10 @@ func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...str
 	sums := map[string]*gaugeSums{}
 	err := m.EachSemaphore(func(v *engine.Semaphore) {
 		label := cmp.Or(v.Template, otherSemaphores)
-		getsFreeLabel := len(labels) < m.cfg.Semaphores && !hasCallersRate(v)
-		if v.Template == "" && (labels[v.Name] || getsFreeLabel) {
-			label = v.Name
-			labels[v.Name] = true
+		getsFreeLabel := len(labels) < m.cfg.Semaphores && v.Kind == semaphore.NameLasting
+		if own := labelOf(v.Name, v.Kind); v.Template == "" && (labels[own] || getsFreeLabel) {
+			label = own
+			labels[own] = true
 		}
 		if sums[label] == nil {
 			sums[label] = &gaugeSums{make([]float64, len(semaphoreGauges)), tally{}}

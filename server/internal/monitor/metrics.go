@@ -82,7 +82,7 @@ type Monitor struct {
 
 	// mu guards what follows.
 	mu sync.Mutex
-	// tallies counts for the semaphores that have a label of their own.
+	// tallies counts for the semaphores that have a label of their own, and for the groups of personal names.
 	tallies tallies
 	// groups counts for the templates and for _other.
 	groups tallies
@@ -199,7 +199,7 @@ func (m *Monitor) Attach(ctx context.Context, sources Sources) {
 
 // Meter returns what the engine reports to.
 func (m *Monitor) Meter() engine.Meter {
-	return meter{Monitor: m, isTransient: func(string) bool { return false }}
+	return meter{Monitor: m, kindOf: func(string) semaphore.NameKind { return semaphore.NameLasting }}
 }
 
 // ServeHTTP answers a scrape.
@@ -236,13 +236,13 @@ type meter struct {
 	*Monitor
 	// template is the template of the semaphores that this meter counts, or "" if they have none.
 	template string
-	// isTransient reports whether a semaphore has its rate from callers. It is nil in the meter of a template.
-	isTransient func(name string) bool
+	// kindOf returns the kind of a semaphore's name. It is nil in the meter of a template.
+	kindOf func(name string) semaphore.NameKind
 }
 
-// WithTransience implements engine.TransientMeter.
-func (m meter) WithTransience(isTransient func(name string) bool) engine.Meter {
-	return meter{Monitor: m.Monitor, isTransient: isTransient}
+// WithNameKinds implements engine.NameKindMeter.
+func (m meter) WithNameKinds(kindOf func(name string) semaphore.NameKind) engine.Meter {
+	return meter{Monitor: m.Monitor, kindOf: kindOf}
 }
 
 // OfTemplate implements engine.TemplateMeter.
@@ -327,18 +327,29 @@ func (m meter) Ended(name, reason string, held time.Duration) {
 	}
 }
 
-// tallyOf returns the tally that counts a semaphore: its template's, its own or _other. The caller must hold mu.
+// tallyOf returns the tally that counts a semaphore, which may be _other. The caller must hold mu.
 func (m meter) tallyOf(name string) tally {
+	if t := m.labelledTally(name); t != nil {
+		return t
+	}
+	return m.groups[otherSemaphores]
+}
+
+// labelledTally returns the tally of a semaphore's template, of its group or of its own name, or nil if it has none.
+// The caller must hold mu.
+func (m meter) labelledTally(name string) tally {
 	if m.template != "" {
 		return m.groups.tallyOf(m.template)
 	}
 	if t := m.tallies[name]; t != nil {
 		return t
 	}
-	if len(m.tallies) >= m.cfg.Semaphores || !m.mayLabel(name) {
-		return m.groups[otherSemaphores]
+	a, decided := m.active[name]
+	if !decided { // Calling kindOf for each event would slow a visitor's consume by 3%.
+		a.label = m.chooseLabel(name)
+		m.active[name] = a
 	}
-	return m.tallies.tallyOf(name)
+	return m.tallies[a.label]
 }
 
 // counts returns a copy of all tallies. If a semaphore is named like a template or _other, the two tallies are summed.

@@ -31,13 +31,15 @@ type activity struct {
 	// waits has the waiting times of up to waitsMax of these grants.
 	waits []time.Duration
 	cost  Costs
+	// label is what chooseLabel has returned, if it was asked.
+	label string
 }
 
-func trackingScore(s *engine.Semaphore, load float64, tracked bool) float64 {
+func trackingScore(severity, load float64, tracked bool) float64 {
 	if tracked {
 		load = 2*load + loadOfOneUse
 	}
-	return Severity(s)*troubleScore + load
+	return severity*troubleScore + load
 }
 
 // Track samples the semaphores, and chooses which get charts and labels. Pass the loads that the last call returned.
@@ -59,6 +61,7 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	charted := Ranking[point]{Size: m.cfg.Semaphores}
 	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
 	newcomers := Ranking[struct{}]{Size: transientLabelsPerHour}
+	groups := map[string]group{}
 	templates, err := m.sources.Engine.Templates(m.ctx)
 	if err != nil {
 		return loads
@@ -70,15 +73,26 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 		if load >= loadMin {
 			next[v.Name] = load
 		}
-		charted.Offer(v.Name, trackingScore(v, load, charts[v.Name] != nil), point{Measures: measuresOf(v)})
-		if hasCallersRate(v) && !labels[v.Name] {
-			newcomers.Offer(v.Name, trackingScore(v, load, false), struct{}{})
-		} else if v.Template == "" {
-			labelled.Offer(v.Name, trackingScore(v, load, labels[v.Name]), struct{}{})
+		charted.Offer(v.Name, trackingScore(Severity(v), load, charts[v.Name] != nil), point{Measures: measuresOf(v)})
+		switch label := labelOf(v.Name, v.Kind); {
+		case v.Template != "" || label == "":
+		case v.Kind.IsPersonal():
+			groups[label] = groups[label].plus(v, load)
+		case v.Kind == semaphore.NameTransient && !labels[label]:
+			newcomers.Offer(label, trackingScore(Severity(v), load, false), struct{}{})
+		default:
+			labelled.Offer(label, trackingScore(Severity(v), load, labels[label]), struct{}{})
 		}
 	})
 	if err != nil { // Another server leads.
 		return loads
+	}
+	for label, g := range groups {
+		if score := trackingScore(g.severity, g.load, labels[label]); labels[label] {
+			labelled.Offer(label, score, struct{}{})
+		} else if g.hasImpersonalPrefix() {
+			newcomers.Offer(label, score, struct{}{})
+		}
 	}
 	m.admitNewcomers(newcomers.Best(), &labelled, span)
 	m.extendCharts(Tick{At: now, Span: span}, charted.Best(), active)
@@ -105,7 +119,7 @@ func (m *Monitor) extendCharts(tick Tick, chosen []Ranked[point], active map[str
 	m.charts = next
 }
 
-// labelled returns the names of the semaphores that have a label of their own.
+// labelled returns the labels of single semaphores, and of the groups of personal names.
 func (m *Monitor) labelled() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -125,9 +139,10 @@ func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []semaphore.Templ
 	for _, c := range chosen {
 		own[c.Name] = m.tallies.tallyOf(c.Name)
 	}
-	for name, t := range m.tallies { // The scan may have missed a semaphore that was created meanwhile.
-		if _, active := m.active[name]; active && len(own) < m.cfg.Semaphores {
-			own[name] = t
+	for name, a := range m.active { // The scan may have missed a semaphore that was created meanwhile.
+		label := cmp.Or(a.label, name)
+		if t := m.tallies[label]; t != nil && len(own) < m.cfg.Semaphores {
+			own[label] = t
 		}
 	}
 	for _, t := range templates {

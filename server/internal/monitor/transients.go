@@ -4,18 +4,26 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// A program that calls consume("login/" + user, rate="5/m") makes a name for each visitor, which is forgotten a minute
-// later. Config.Semaphores limits the labels of one scrape, but Prometheus keeps every series that it has ever seen. So
-// such transient names have an allowance of new labels, which is a token bucket.
+// A program that calls consume("login/" + user, rate="5/m") makes a name for each visitor. No label may show who they
+// are, so such names count as one group, login/*. The prefix may itself be a user, as in anna/search. So a group gets
+// its label only if a limiter has made one of its names, or once a sample finds groupNamesMin names in it.
 //
-// A program with a few rates never uses up the allowance. Visitors do, and Track then gives each further label to the
-// name that is in trouble or the busiest. A name that has had a label within the last hour needs no new one, so a
-// quiet rate keeps its series although it is forgotten between its calls.
+// Groups come and go, and so do rates without a slash. Config.Semaphores limits the labels of one scrape, but Prometheus
+// keeps every series that it has ever seen. So both have an allowance of new labels, which is a token bucket.
+//
+// A program with a few rates never uses up the allowance. Names such as login-anna do, and Track then gives each further
+// label to the name that is in trouble or the busiest. A name that has had a label within the last hour needs no new
+// one, so a quiet rate keeps its series although it is forgotten between its calls.
 
-// transientLabelsPerHour is the rate of the allowance, and also its burst. A label makes about 33 series.
-const transientLabelsPerHour = 100
+const (
+	// transientLabelsPerHour is the rate of the allowance, and also its burst. A label makes about 33 series.
+	transientLabelsPerHour = 100
+	// groupNamesMin is how many names must share a prefix before it becomes a label.
+	groupNamesMin = 10
+)
 
 // transients decides which transient names may have a label. Monitor.mu guards it.
 type transients struct {
@@ -24,22 +32,46 @@ type transients struct {
 	labelledAt map[string]time.Time
 }
 
-// hasCallersRate reports whether a semaphore has a budget, but neither a declaration nor a template. Unlike
-// semaphore.State.IsTransient, that includes a name that waits to be adopted.
-func hasCallersRate(s *engine.Semaphore) bool {
-	return !s.Declared && s.Template == "" && s.Definition.HasBudgets()
+// labelOf returns the label that a name without a template may get. It is "" if the name always counts as _other.
+func labelOf(name string, kind semaphore.NameKind) string {
+	if kind.IsPersonal() {
+		return semaphore.GroupOf(name)
+	}
+	return name
 }
 
-// mayLabel reports whether an event may give a semaphore its label. The caller must hold mu.
-//
-// Calling isTransient for each event would slow a visitor's consume by 3%. So only the first event since the last
-// sample decides, and Spent does without that call while the allowance is used up.
-func (m meter) mayLabel(semaphore string) bool {
-	if _, decided := m.active[semaphore]; decided {
-		return false
+// chooseLabel returns the label for a semaphore's first event since the last sample, and gives that label a tally if it
+// may have one. The caller must hold mu.
+func (m meter) chooseLabel(name string) string {
+	kind := m.kindOf(name)
+	label := labelOf(name, kind)
+	if label == "" || m.tallies[label] != nil || len(m.tallies) >= m.cfg.Semaphores {
+		return label
 	}
-	return !m.isTransient(semaphore) || m.transients.admit(semaphore)
+	awaitsTrack := kind == semaphore.NameOfVisitor && m.transients.labelledAt[label].IsZero()
+	if kind == semaphore.NameLasting || (!awaitsTrack && m.transients.admit(label)) {
+		m.tallies.tallyOf(label)
+	}
+	return label
 }
+
+// group sums up the personal names with one prefix, for one sample.
+type group struct {
+	names          int
+	hasLimiter     bool
+	load, severity float64
+}
+
+func (g group) plus(s *engine.Semaphore, load float64) group {
+	g.names++
+	g.hasLimiter = g.hasLimiter || s.Kind == semaphore.NameOfLimiter
+	g.load += load
+	g.severity = max(g.severity, Severity(s))
+	return g
+}
+
+// hasImpersonalPrefix reports whether the prefix can be trusted to be no user's ID.
+func (g group) hasImpersonalPrefix() bool { return g.hasLimiter || g.names >= groupNamesMin }
 
 // admit reports whether a name may have a label, and takes a new label from the allowance.
 func (t *transients) admit(name string) bool {

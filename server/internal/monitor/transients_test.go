@@ -2,10 +2,10 @@ package monitor
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/assert"
 )
@@ -78,15 +78,51 @@ func TestAScarceLabelGoesToTheBusiestNewcomer(t *testing.T) {
 	assert.Equal(t, "the labels", names, []string{"busy"})
 }
 
-func TestOnlyTheFirstEventOfATransientNameAsksTheAllowance(t *testing.T) {
+func TestAnEventGivesOutOnlyLabelsThatNameNoUser(t *testing.T) {
 	t.Parallel()
-	m := meter{Monitor: New(Config{}), isTransient: func(name string) bool { return strings.HasPrefix(name, "login/") }}
-	m.active["login/seen"] = activity{}
+	kinds := map[string]semaphore.NameKind{
+		"deploy/prod": semaphore.NameLasting, "sms": semaphore.NameTransient,
+		"search/anna": semaphore.NameOfLimiter, "search/eu/ben": semaphore.NameOfLimiter, "anna": semaphore.NameOfLimiter,
+		"anna/export": semaphore.NameOfVisitor, "login/anna": semaphore.NameOfVisitor,
+	}
+	m := New(Config{})
+	m.transients.admit("login/*") // This group has had its label within the last hour.
+	meter := meter{Monitor: m, kindOf: func(name string) semaphore.NameKind { return kinds[name] }}
 
-	assert.Equal(t, "a lock may have a label", m.mayLabel("lock"), true)
-	assert.Equal(t, "a new visitor may have a label", m.mayLabel("login/new"), true)
-	assert.Equal(t, "a visitor may have a label at its second event", m.mayLabel("login/seen"), false)
-	assert.Equal(t, "the labels left for others", countAdmitted(m.Monitor, "visitor"), 99)
-	assert.Equal(t, "a lock may have a label without an allowance", m.mayLabel("other lock"), true)
-	assert.Equal(t, "a visitor may have a label without an allowance", m.mayLabel("login/late"), false)
+	for name := range kinds {
+		meter.Granted(name, 0)
+		meter.Granted(name, 0)
+	}
+
+	granted := map[string]float64{}
+	for label, counters := range m.counts() {
+		granted[label] = counters.acquires("granted")
+	}
+	assert.Equal(t, "the grants", granted,
+		map[string]float64{"deploy/prod": 2, "sms": 2, "search/*": 4, "login/*": 2, "_other": 4})
+	assert.Equal(t, "the labels left for others", countAdmitted(m, "visitor"), 97)
+}
+
+func TestGroupsStayWithinBothCapsOnLabels(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ semaphores, want int }{{5, 5}, {1000, 100}} {
+		m := New(Config{Semaphores: c.semaphores})
+		meter := meter{Monitor: m, kindOf: func(string) semaphore.NameKind { return semaphore.NameOfLimiter }}
+
+		for i := range 200 {
+			meter.Granted(fmt.Sprint("route", i, "/anna"), 0)
+		}
+
+		assert.Equal(t, "the labels", len(m.labelled()), c.want)
+	}
+}
+
+func TestALockGetsItsLabelWithoutAnAllowance(t *testing.T) {
+	t.Parallel()
+	m := New(Config{})
+	countAdmitted(m, "visitor")
+
+	m.Meter().Granted("lock", 0)
+
+	assert.Equal(t, "the labels", m.labelled(), map[string]bool{"lock": true})
 }
