@@ -1,10 +1,19 @@
-import type {Duration, Lease, Permitd, Request} from "./permitd.js"
+import type {Balance, Duration, Lease, Permitd, Request} from "./permitd.js"
 
-/** A user's id or address. All addresses of one IPv6 /64 network are one user. */
+/** A user's id or address. An address loses its port, and one subscriber's IPv6 /64 network is one user. */
 export type User = string | number | bigint
 
 /** The options that one call may override. They mean what they do in acquire, except for the default of wait. */
-export type CallOptions = Pick<Request, "rate" | "cost" | "attributes" | "priority" | "holder" | "wait">
+export interface CallOptions extends Pick<Request, "rate" | "attributes" | "priority" | "holder" | "wait"> {
+  /**
+   * A number is the cost in requests, and so in each rate of a list. In a call that has a response, a number takes a
+   * lease, so that you can settle it.
+   */
+  cost?: number | Request["cost"]
+}
+
+/** The options of balances and reset. Pass the rate of the user's plan if admit gets one. */
+export type PlanOptions = Pick<Request, "rate" | "attributes" | "holder">
 
 export interface LimiterOptions extends CallOptions {
   /** How many requests of one user may run at once. With it, a request waits 100 ms by default, and otherwise not. */
@@ -22,15 +31,25 @@ export interface LimiterOptions extends CallOptions {
 export interface Admission {
   /** RateLimit and RateLimit-Policy, if the user has a rate. */
   headers: Record<string, string>
-  /** The lease, if the limiter has concurrency and permitd is available. The limiter releases it. */
+  /** The lease of a limiter with concurrency, or of a call with a number as its cost. The limiter releases it. */
   lease?: Lease
+  /**
+   * Notes the real cost, as a whole number or by budget. The limiter's release refunds or charges the difference, and
+   * a call after that release does nothing. It throws if the call takes no lease, or if you have released the lease.
+   */
+  settle(used: number | Record<string, number>): void
 }
 
-/** A limiter does not admit a request. Express and Fastify answer with this status and these headers. */
+/**
+ * A limiter does not admit a request. The response has these headers already, and gets this status in place of a 500
+ * from an error handler.
+ */
 export class Refused extends Error {
   constructor(status: number, headers?: Record<string, string>)
-  /** 429 for a limit, 503 while permitd is unavailable, or the status of a policy's denial. */
+  /** 429 for a limit, 422 for a cost that can never be paid, 503 in an outage, or the status of a policy's denial. */
   status: number
+  /** The same status, under the name that some frameworks read. */
+  statusCode: number
   /** RateLimit and RateLimit-Policy, and Retry-After if waiting can help. */
   headers: Record<string, string>
 }
@@ -44,7 +63,8 @@ export class Limiter {
   constructor(client: Permitd, name: string, options?: LimiterOptions)
   /**
    * Returns a middleware for Express. It answers a refusal itself, and puts the Admission into req.permitd. If userOf
-   * returns no user, the request fails with an error.
+   * returns no user, the request fails with an error. A request that meets the limiter's middlewares several times
+   * pays once for each user, at the highest of their costs.
    */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- This package does not depend on Express's types.
   middleware<Req = any, Res = any>(
@@ -55,7 +75,14 @@ export class Limiter {
    * Lets a request of this user go on, or fails with Refused. Any other error is a mistake, such as a wrong token.
    *
    * The option response is Node's response or Fastify's reply, and gets the headers. A limiter with concurrency needs
-   * it, because the permit lasts until the response has ended. A lost lease cuts the response off.
+   * it, because the permit lasts until the response and the handler have ended. A lost permit cuts the response off.
    */
   admit(user: User, options?: CallOptions & {response?: object}): Promise<Admission>
+  /** Returns the user's balances by budget, and charges nothing. In an outage it gives 503, or with failOpen none. */
+  balances(user: User, options?: PlanOptions): Promise<Record<string, Balance>>
+  /**
+   * Fills the user's rates, and returns whether it could. It cannot fill another caller's rate, or an operator's
+   * without the scope operate. In an outage it gives 503, or with failOpen false.
+   */
+  reset(user: User, options?: PlanOptions): Promise<boolean>
 }

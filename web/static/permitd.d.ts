@@ -301,6 +301,9 @@ export interface HeldBy {
 /** Whether a call failed because no server could decide about it in time. */
 export function isUnavailable(error: unknown): boolean
 
+/** Returns a duration in milliseconds. Throws a TypeError if it is invalid. */
+export function milliseconds(duration: Duration): number
+
 /** Why a lease ended without release: the reason of its signal. */
 export class LostError extends Error {
   reason: "expired" | "revoked" | "released" | "broken" | "moved" | "deleted" | "disconnected"

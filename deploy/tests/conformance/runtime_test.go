@@ -107,6 +107,9 @@ var npmProject = map[string]string{
 		searches.middleware(req => req.user.id, {wait: "1s"})
 		// @ts-expect-error: A call cannot override the concurrency.
 		export const wrong = () => searches.admit("anna", {concurrency: 2})
+		export const chat = async (response: object) => (await searches.admit("anna", {cost: 8, response})).settle(1)
+		export const left = async (): Promise<[boolean, number]> =>
+			[await searches.reset("anna"), (await searches.balances("anna", {rate: "9/h"})).requests.remaining]
 		await searches.admit("anna")
 		const status = await searches.admit("anna").catch(error => error instanceof Refused && error.status)
 		console.log(lease.slots[slot], lease.slotNames.length, status)`,
@@ -161,7 +164,7 @@ func TestTheJavaScriptPackageHasTheClientAloneStrictTypesAndLoadsInJest(t *testi
 		files = append(files, file.Name())
 	}
 	wantFiles := []string{
-		"README.md", "limiter.cjs", "limiter.d.ts", "limiter.js", "package.json",
+		"README.md", "limiter", "limiter.cjs", "limiter.d.ts", "limiter.js", "package.json",
 		"permitd.cjs", "permitd.d.ts", "permitd.js",
 	}
 	if !slices.Equal(files, wantFiles) {

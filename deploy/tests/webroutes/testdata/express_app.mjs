@@ -1,16 +1,26 @@
 import {pipeline} from "node:stream/promises"
-import {bodyOf, closeClient, limiterOf, requireTool} from "./orders.mjs"
+import {bodyOf, closeClient, limiterOf, remainingOf, requireTool, reset} from "./orders.mjs"
 
 const express = requireTool("express")
 const app = express().use(express.json())
 
-const limit = (req, res, next) => limiterOf(req.body).middleware(req => req.body.user, req.body.call)(req, res, next)
+/** Passes a request through the middlewares of its order. */
+function limit(req, res, next) {
+  const order = req.body
+  const meetings = [...order.earlier ?? [], ...order.explicit ? [] : [order]]
+  if (meetings.length === 0) return next()
+  express.Router().use(meetings.map(({user, call}) => limiterOf(order).middleware(() => user, call)))(req, res, next)
+}
 
-app.post("/limited", limit, async (req, res) => {
-  const body = await bodyOf(req.body)
+app.post("/limited", limit, async ({body: order, permitd}, res) => {
+  const admission = order.explicit ? await limiterOf(order).admit(order.user, {...order.call, response: res}) : permitd
+  const body = await bodyOf(order, admission)
   if (typeof body === "string") res.send(body)
   else await pipeline(body, res)
 })
+
+app.post("/balances", async (req, res) => res.json(await remainingOf(req.body)))
+app.post("/reset", async (req, res) => res.json(await reset(req.body)))
 
 app.post("/close", async (req, res) => {
   await closeClient(req.body)

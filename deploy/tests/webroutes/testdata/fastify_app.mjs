@@ -1,11 +1,14 @@
-import {bodyOf, closeClient, limiterOf, requireTool} from "./orders.mjs"
+import {bodyOf, closeClient, limiterOf, remainingOf, requireTool, reset} from "./orders.mjs"
 
 const app = requireTool("fastify")()
 
 app.post("/limited", async ({body: order}, reply) => {
-  await limiterOf(order).admit(order.user, {...order.call, response: reply})
-  return bodyOf(order)
+  for (const {user, call} of order.earlier ?? []) await limiterOf(order).admit(user, {...call, response: reply})
+  return bodyOf(order, await limiterOf(order).admit(order.user, {...order.call, response: reply}))
 })
+
+app.post("/balances", ({body: order}) => remainingOf(order))
+app.post("/reset", ({body: order}) => reset(order))
 
 app.post("/close", async ({body: order}) => {
   await closeClient(order)

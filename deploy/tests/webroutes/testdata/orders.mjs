@@ -31,14 +31,26 @@ export async function closeClient(order) {
   await client?.close()
 }
 
+/** Returns what the user of an order has left, by budget. */
+export async function remainingOf(order) {
+  const balances = await limiterOf(order).balances(order.user, planOf(order))
+  return Object.fromEntries(Object.entries(balances).map(([name, {remaining}]) => [name, remaining]))
+}
+
+export const reset = order => limiterOf(order).reset(order.user, planOf(order))
+
+const planOf = ({call}) => call?.rate ? {rate: call.rate} : {}
+
 /** Runs the handler of an order, and returns the body as a string or a stream. */
-export async function bodyOf(order) {
-  if (order.handler === "answer") return "ok"
+export async function bodyOf(order, admission) {
   if (order.handler === "fail") throw new Error("the handler fails")
-  const [host, port] = order.gate.split(":")
-  const gate = connect(Number(port), host)
-  if (order.handler === "stream") return Readable.from(piecesFrom(gate)).on("close", () => gate.destroy())
-  await once(gate.resume(), "close")
+  if (order.handler !== "answer") {
+    const [host, port] = order.gate.split(":")
+    const gate = connect(Number(port), host)
+    if (order.handler === "stream") return Readable.from(piecesFrom(gate)).on("close", () => gate.destroy())
+    await once(gate.resume(), "close")
+  }
+  if (typeof order.settle === "number") admission.settle(order.settle)
   return "ok"
 }
 

@@ -1,0 +1,318 @@
+// This file makes a limiter's calls to permitd. It retries them, sends them together, and follows outages.
+
+import {isUnavailable, Problem} from "../permitd.js"
+import {onClose} from "./exchange.js"
+import {headersOf, Refused} from "./responses.js"
+import {builtin, performance, sleep, sleepInBackground, timers} from "./runtime.js"
+
+/** @import {Consumed, ConsumeRequest, Lease, Permitd, Request} from "../permitd.js" */
+/** @import {Response} from "./responses.js" */
+
+/** @typedef {{rate?: string, concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings */
+
+// A caller can send its next request before its last one has released the permit, so a request waits a little.
+export const concurrencyWait = 100
+// After a failed connection, a request pauses for retryDelay, and then has at least attemptTimeMin.
+const retryDelay = 100
+const attemptTimeMin = 250
+// probeInterval is the pause between two probes of an unavailable server.
+const probeInterval = 250
+// At most so many limiters of a client are remembered.
+const limitersMax = 1000
+// The caller or a policy has caused these errors, and waiting cannot help.
+const finalRefusals = ["denied_by_policy", "cost_exceeds_burst", "weight_exceeds_limit"]
+
+/** Backend belongs to all limiters with one client and name, since a handler may make one for each request. */
+export class Backend {
+  /** @type {WeakMap<Permitd, Map<string, Backend>>} */
+  static #byClient = new WeakMap()
+
+  #client
+  #name
+  #settings
+  #hasOutage = false
+  #warnedTopics = new Set()
+  /** @type {Map<string, number>} With failOpen, it counts this process's running requests by semaphore. */
+  #running = new Map()
+
+  /**
+   * @param {Permitd} client
+   * @param {string} name
+   * @param {Settings} settings
+   */
+  constructor(client, name, settings) {
+    this.#client = client
+    this.#name = name
+    this.#settings = settings
+  }
+
+  /**
+   * Throws if a limiter of that client and name has other options, because each would replace the other's rate.
+   * @param {Permitd} client
+   * @param {string} name
+   * @param {Settings} settings has all options of the limiter.
+   * @returns {Backend}
+   */
+  static of(client, name, settings) {
+    const known = Backend.#byClient.get(client) ?? new Map()
+    const backend = known.get(name) ?? new Backend(client, name, settings)
+    if (JSON.stringify(backend.#settings, withSortedFields) !== JSON.stringify(settings, withSortedFields)) {
+      throw new Error(`this client has a limiter ${name} with other options; give each limit a name of its own`)
+    }
+    if (known.size < limitersMax) Backend.#byClient.set(client, known.set(name, backend))
+    return backend
+  }
+
+  /**
+   * Returns permitd's grant, or undefined if the limiter fails open. Otherwise it throws Refused, or an error that a
+   * framework answers with 500.
+   * @param {"acquire" | "consume"} type
+   * @param {string} semaphore
+   * @param {Request & ConsumeRequest} options has the wait in milliseconds.
+   * @param {Response} [response] ends the wait when it closes.
+   * @returns {Promise<Lease | Consumed | undefined>}
+   */
+  async ask(type, semaphore, options, response) {
+    if (!this.#hasOutage) {
+      try {
+        await nextBatch()
+        return await this.#request(type, semaphore, options, response)
+      } catch (error) {
+        if (!isUnavailable(error)) throw this.#explain(error)
+        if (!this.#hasOutage) this.#sitOutOutage(/** @type {Error} */ (error))
+      }
+    }
+    if (!this.#settings.failOpen) throw retryLater(503)
+  }
+
+  /**
+   * Asks again after a limit_mismatch, and after a failed connection unless the limiter may fail open.
+   * @param {"acquire" | "consume"} type
+   * @param {string} semaphore
+   * @param {Request & ConsumeRequest} options
+   * @param {Response} response
+   * @returns {Promise<Lease | Consumed>}
+   */
+  async #request(type, semaphore, options, response) {
+    const {concurrency, failOpen, unavailableAfter} = this.#settings
+    const began = performance.now()
+    let giveUpAt = began + unavailableAfter
+    let limit = type === "acquire" ? concurrency : undefined
+    for (let now = began; ; now = performance.now()) {
+      const wait = Math.max(0, Number(options.wait) - (now - began))
+      const timeout = Math.round(wait + Math.max(attemptTimeMin, giveUpAt - now))
+      const watch = wait > 0 ? watchWait(response, unavailableAfter) : undefined
+      const request = Object.assign({timeout, limit}, options, watch?.options)
+      request.wait = wait
+      try {
+        return await (type === "acquire" ? this.#acquire(semaphore, request) : this.#client.consume(semaphore, request))
+      } catch (error) {
+        const existingLimit = error instanceof Problem && error.kind === "limit_mismatch" && Number(error.existing)
+        if (existingLimit && limit && limit === concurrency) {
+          this.#warnOfMismatch(existingLimit)
+          limit = existingLimit
+          continue
+        }
+        // The time in a server's queue is no part of an outage.
+        if (watch) giveUpAt = watch.silentSince() + unavailableAfter
+        const givesUp = failOpen || this.#hasOutage || giveUpAt - performance.now() <= retryDelay
+        if (givesUp || !isUnavailable(error)) throw error
+      } finally {
+        watch?.stop()
+      }
+      await sleep(retryDelay)
+    }
+  }
+
+  /**
+   * @param {string} semaphore
+   * @param {Request} request
+   * @returns {Promise<Lease>}
+   */
+  async #acquire(semaphore, request) {
+    const lease = await this.#client.acquire(semaphore, {...request, perUser: true})
+    if (lease.slots.some(slot => slot >= (request.limit ?? Infinity)) && !lease.overLimit) {
+      this.warnOnce("raised", `has concurrency ${this.#settings.concurrency}, but a template or a declaration ` +
+        "overrides it with a higher limit; see `permitd template ls`")
+    }
+    return lease
+  }
+
+  /** @param {number} existingLimit */
+  #warnOfMismatch(existingLimit) {
+    const {concurrency, rate} = this.#settings
+    const rateFlag = rate ? ` --rate ${shellQuote(rate)}` : ""
+    this.warnOnce("mismatch", `has concurrency ${concurrency}, but known users keep ${existingLimit}; ` +
+      `to change all, run \`permitd template put ${shellQuote(this.#name + "/*")} ${concurrency}${rateFlag}\``)
+  }
+
+  /**
+   * Turns an error of the client into Refused, or into an error that a framework answers with 500.
+   * @param {any} error
+   * @returns {Error}
+   */
+  #explain(error) {
+    if (!(error instanceof Problem)) return error
+    if (finalRefusals.includes(error.kind)) return new Refused(error.status)
+    const isTemporary = error.kind === "no_permit" || error.status === 429 || error.status === 503
+    // A mistake must neither look like a limit nor lift one. A framework would answer with the Problem's own status.
+    if (!isTemporary) return new Error(error.message, {cause: error})
+    if (error.kind === "too_many_semaphores") {
+      this.warnOnce("full", `refuses new users, and needs a template for '${this.#name}/*': ${error.message}`)
+    }
+    const {budgets, trial, retry_after_ms: retryAfter = 0} = /** @type {any} */ (error)
+    // A 429 would tell the user that it has called too often.
+    if (error.status === 503 || error.cause === "recovering") return new Refused(503, headersOf({retryAfter}))
+    return new Refused(429, headersOf({budgets, trial, retryAfter}))
+  }
+
+  /**
+   * Marks an outage, and probes a name that no user has until a server answers. Even a refusal ends the outage.
+   * @param {Error} cause
+   */
+  async #sitOutOutage(cause) {
+    const {failOpen, unavailableAfter} = this.#settings
+    this.#hasOutage = true
+    const consequence = failOpen ? "fails open" : "answers 503"
+    console.warn(`permitd is unavailable, so the limiter ${this.#name} ${consequence}: ${cause.message}`)
+    let error
+    do {
+      await sleepInBackground(probeInterval)
+      error = await this.#client.consume(`${this.#name}/`, {timeout: unavailableAfter}).then(() => null, e => e)
+    } while (isUnavailable(error))
+    this.#hasOutage = false
+    if (error?.kind !== "closed") console.warn(`permitd is available again for the limiter ${this.#name}`)
+  }
+
+  /**
+   * Counts a running request of a limiter that may fail open. A request with a lease counts too, or the start of an
+   * outage would double the concurrency. One without a lease is refused if this process runs enough of them.
+   * @param {string} semaphore
+   * @param {boolean} hasLease
+   * @returns {Promise<(() => void) | undefined>} a function to call when the request has ended
+   */
+  async countRunning(semaphore, hasLease) {
+    const {concurrency, failOpen} = this.#settings
+    if (!concurrency || !failOpen) return undefined
+    const running = () => this.#running.get(semaphore) ?? 0
+    const deadline = performance.now() + concurrencyWait
+    while (!hasLease && running() >= concurrency) {
+      if (performance.now() >= deadline) throw retryLater(429)
+      await sleep(concurrencyWait / 5)
+    }
+    this.#running.set(semaphore, running() + 1)
+    return () => {
+      if (running() > 1) this.#running.set(semaphore, running() - 1)
+      else this.#running.delete(semaphore)
+    }
+  }
+
+  /**
+   * Fills the rates that an operator has set for a semaphore. Quotas and other budgets keep their balances.
+   * @param {string} semaphore
+   * @returns {Promise<void>} It fails if a caller's rate is in force, or if the token lacks the scope operate.
+   */
+  async refillOperatorsRates(semaphore) {
+    const path = `semaphores/${encodeURIComponent(semaphore)}`
+    /** @type {(path: string, body?: object) => Promise<any>} */
+    const callAPI = (path, body) =>
+      Reflect.get(this.#client, Symbol.for("permitd.callAPI"))(path, body, this.#settings.unavailableAfter)
+    const {declared, definition, status} = await callAPI(path)
+    if (!declared && !status.template || status.named?.rate) throw new Error("another caller's rate is in force")
+    const budgets = [definition.budgets ?? {}, ...Object.values(definition.share_budgets ?? {})].flatMap(Object.entries)
+    const rates = budgets.filter(([name, budget]) => budget?.rate && (budget.counts ?? name) === "requests")
+    for (const budget of new Set(rates.map(([name]) => name))) await callAPI(`${path}/refill`, {budget})
+  }
+
+  /**
+   * @param {string} topic
+   * @param {string} text continues a sentence about the limiter.
+   */
+  warnOnce(topic, text) {
+    if (!this.#warnedTopics.has(topic)) console.warn(`permitd: the limiter ${this.#name} ${text}`)
+    this.#warnedTopics.add(topic)
+  }
+}
+
+/** @type {(status: number) => Refused} */
+const retryLater = status => new Refused(status, headersOf({retryAfter: 0}))
+
+/** @type {(word: string) => string} quotes a word for POSIX shells and fish, which needs backslashes outside the quotes */
+const shellQuote = word => `'${word.replace(/['\\]/g, "'\\$&'")}'`
+
+/** @type {(key: string, value: any) => unknown} With this replacer, JSON does not depend on the order of fields. */
+function withSortedFields(key, value) {
+  if (Object(value) !== value || Array.isArray(value)) return value
+  return [...value[Symbol.iterator] ? value : Object.entries(value)].sort()
+}
+
+// A write to a socket costs Node more than the rest of a call. So the calls of all limiters wait for the end of the
+// event loop's turn, and then share one write. The sockets are corked only while those calls are made. So no other
+// call of a client is delayed, and a busy handler cannot use up the timeout of a call that has not left.
+
+/** @type {Set<any>} It has the sockets of the clients. Only Node's own WebSocket reveals them. */
+const sockets = new Set()
+builtin("node:diagnostics_channel").subscribe("undici:client:sendHeaders", (/** @type {any} */ {headers, socket}) => {
+  if (!String(headers).includes("permitd.v1") || !socket?.cork) return
+  sockets.add(socket)
+  socket.once("close", () => sockets.delete(socket))
+})
+
+/** @type {Promise<void> | undefined} */
+let batch
+
+/** @returns {Promise<void>} Whoever awaits it must send its message before its next await. */
+function nextBatch() {
+  if (batch) return batch
+  batch = new Promise(resolve => timers.setImmediate(resolve))
+  // The first function runs before all callers that await the batch, and the second one after them.
+  batch.then(() => {
+    batch = undefined
+    for (const socket of sockets) socket.cork()
+  }).then(() => {
+    for (const socket of sockets) socket.uncork()
+  })
+  return batch
+}
+
+/**
+ * Ends a wait if its caller leaves, or if no server has had the request in its queue for unavailableAfter.
+ * @param {Response} response may be undefined.
+ * @param {number} unavailableAfter
+ * @returns {{options: Request, silentSince: () => number, stop: () => void}} The call takes options, and stop must
+ *   follow it. silentSince returns when the call began, or when it last lost its server.
+ */
+function watchWait(response, unavailableAfter) {
+  const controller = new AbortController()
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let silence
+  let silentSince = 0
+  const noteSilence = () => {
+    if (silence) return
+    silentSince = performance.now()
+    // If a handler has blocked the event loop, the answer may have arrived. Bun reads it before a second immediate.
+    silence = timers.setTimeout(() => timers.setImmediate(timers.setImmediate, () => {
+      if (silence) controller.abort(Object.assign(new Error("no server answers"), {kind: "unavailable"}))
+    }), unavailableAfter)
+  }
+  const noteAnswer = () => {
+    timers.clearTimeout(silence)
+    silence = undefined
+  }
+  noteSilence()
+  const stopListening = response && onClose(response, () => controller.abort(retryLater(429)))
+  return {
+    options: {
+      signal: controller.signal,
+      onWaiting({error}) {
+        if (!error || error instanceof Problem && !isUnavailable(error)) noteAnswer()
+        else noteSilence()
+      },
+    },
+    silentSince: () => silentSince,
+    stop() {
+      noteAnswer()
+      stopListening?.()
+    },
+  }
+}

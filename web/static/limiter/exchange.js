@@ -1,0 +1,280 @@
+// This file decides how long a request keeps its permits: until its response and its handler have both ended.
+//
+// Node reports only the end of a response. Express and Fastify report the end of an async handler, on tracing channels.
+// Other work is invisible, such as a callback or a stream that a handler has left behind. If the caller hangs up during
+// such work, the permits last until the work begins to respond, and a lease with a cost until it is settled.
+
+import {LostError} from "../permitd.js"
+import {cutOff, responseOf} from "./responses.js"
+import {builtin, timers} from "./runtime.js"
+
+/** @import {Lease} from "../permitd.js" */
+/** @import {Response} from "./responses.js" */
+
+// After a response has closed, the limiter waits this long for invisible work, and for a handler that awaits the event
+// drain, which cannot come any more.
+const guessTimeMax = 30_000
+// For any other async handler it waits this long, so that a long call to a provider is still settled.
+const handlerTimeMax = 10 * 60_000
+
+// A response has these as hidden fields. A WeakMap would keep each response alive until a full garbage collection.
+const exchangeKey = Symbol("permitd.exchange")
+const handlerKey = Symbol("permitd.handler")
+// This marks the trace of an async handler that has ended.
+const endedKey = Symbol("permitd.ended")
+
+let isTracing = false
+
+/**
+ * Has each response note the trace of its handler, which is the last function that the framework has called for it.
+ * That slows all routes of the process a little, so only a limiter that takes leases may call this.
+ */
+export function traceHandlers() {
+  if (isTracing) return
+  isTracing = true
+  const {subscribe} = builtin("node:diagnostics_channel")
+  for (const channel of ["express.router.request", "fastify.request.handler"]) {
+    subscribe(`tracing:${channel}:start`, (/** @type {any} */ trace) => {
+      // An error handler may answer a timeout while the route's handler works on.
+      if (trace.errorHandler) return
+      const response = trace.res ?? trace.reply.raw
+      response[handlerKey] = trace
+      response[exchangeKey]?.noteHandler(trace)
+    })
+    subscribe(`tracing:${channel}:asyncEnd`, (/** @type {any} */ trace) => {
+      const response = trace.res ?? trace.reply.raw
+      trace[endedKey] = true
+      response[exchangeKey]?.noteHandler(trace)
+    })
+  }
+}
+
+/**
+ * @param {any} trace may be undefined.
+ * @returns {boolean} whether that is an async handler which still runs, and whose end will be reported
+ */
+function isRunning(trace) {
+  if (!trace || trace[endedKey]) return false
+  // Fastify does not report the end of a handler that has hijacked its reply.
+  return trace.reply ? trace.async && !isHijacked(trace.reply) : !("result" in trace || "error" in trace)
+}
+
+/** @type {(reply: any) => boolean} Fastify's field sent says that the reply is hijacked or its response has ended. */
+const isHijacked = reply => Object.create(reply, {raw: {value: {}}}).sent
+
+/** Exchange is a request that takes leases, with its response. */
+export class Exchange {
+  /** @type {Map<string, Hold>} It has the holds by semaphore. */
+  holds = new Map()
+  #response
+  /** @type {any} It is undefined outside Fastify. */
+  #reply
+  /** @type {Promise<unknown>} */
+  #lastAdmission = Promise.resolve()
+  /** @type {Set<object>} It has an item for each estimate that the program has yet to settle. */
+  #unsettled = new Set()
+  #hasResponded = false
+  // Fastify's idiom `return reply` ends a handler when its caller leaves, although its callbacks work on.
+  #awaitsReply = false
+  /** @type {unknown} It is the trace of the handler if that has ended after the response closed. */
+  #outlasted
+  // While the exchange awaits its end, this makes it look again.
+  #wake = () => {}
+
+  /** @param {any} reply is Node's response or Fastify's reply. */
+  constructor(reply) {
+    const response = responseOf(reply)
+    this.#response = response
+    // A stream that is piped into a closed response neither sends the headers nor ends the response.
+    response.once("pipe", () => this.#noteResponse())
+    if (reply === response) return
+    this.#reply = reply
+    beforeCalls(reply, "then", () => this.#awaitsReply = true)
+    if (response.req.method !== "HEAD") return
+    // Fastify answers a HEAD immediately, and would then read the whole stream without a permit.
+    beforeCalls(reply, "send", body => body?.pipe && onClose(response, () => body.destroy?.()))
+  }
+
+  /**
+   * @param {any} reply is Node's response or Fastify's reply.
+   * @returns {Exchange}
+   */
+  static of(reply) {
+    return responseOf(reply)[exchangeKey] ??= new Exchange(reply)
+  }
+
+  /**
+   * Runs a request's admissions one after another, so that none waits for the permit that another is about to get.
+   * @template T
+   * @param {() => Promise<T>} admit
+   * @returns {Promise<T>}
+   */
+  inTurn(admit) {
+    return this.#lastAdmission = this.#lastAdmission.then(admit, admit)
+  }
+
+  /**
+   * Keeps a hold until the response and the handler have ended, and then ends it.
+   * @param {string} semaphore
+   * @param {Hold} hold
+   */
+  keep(semaphore, hold) {
+    this.holds.set(semaphore, hold)
+    if (this.holds.size === 1) onClose(this.#response, () => this.#awaitEnd())
+  }
+
+  /** @param {Lease} lease If it is lost before the response is complete, the response is cut off. */
+  cutOffAtLossOf({signal}) {
+    const cutOffIfLost = () => {
+      if (signal.reason instanceof LostError && !isClosed(this.#response)) cutOff(this.#response)
+    }
+    cutOffIfLost()
+    signal.addEventListener("abort", cutOffIfLost)
+  }
+
+  /** @returns {() => void} a function to call when the program has settled */
+  expectSettle() {
+    const estimate = {}
+    this.#unsettled.add(estimate)
+    return () => {
+      this.#unsettled.delete(estimate)
+      this.#wake()
+    }
+  }
+
+  /** @param {any} trace is that of a handler which has begun or ended. */
+  noteHandler(trace) {
+    // A handler that has ended before the response, or before its admission, has left work behind.
+    const outlasts = trace[endedKey] && this.holds.size > 0 && !this.#awaitsReply && isClosed(this.#response)
+    if (outlasts && trace === this.#response[handlerKey]) this.#outlasted = trace
+    this.#wake()
+  }
+
+  #noteResponse() {
+    this.#hasResponded = true
+    this.#wake()
+  }
+
+  /** Begins when the response closes, and ends all holds. */
+  async #awaitEnd() {
+    const isComplete = this.#response.writableEnded
+    // A closed response has no event for these calls, and with HTTP/2 they change none of its fields.
+    for (const name of isComplete ? [] : ["writeHead", "end"]) {
+      beforeCalls(this.#response, name, () => this.#noteResponse())
+    }
+    // A later listener of the same close may still settle, as the callback of pipeline does.
+    if (this.#unsettled.size > 0) await new Promise(resolve => timers.setImmediate(resolve))
+    let waited = 0
+    let clock
+    while (waited < this.#patience(isComplete)) {
+      clock ??= timers.setInterval(() => {
+        waited += guessTimeMax
+        this.#wake()
+      }, guessTimeMax).unref()
+      await new Promise(resolve => this.#wake = () => resolve(undefined))
+    }
+    timers.clearTimeout(clock)
+    for (const hold of this.holds.values()) hold.end()
+    this.holds.clear()
+  }
+
+  /**
+   * @param {boolean} isComplete says that the program had ended the response before that closed.
+   * @returns {number} how long after the close the holds may last, by what is known now
+   */
+  #patience(isComplete) {
+    const response = this.#response
+    const handler = response[handlerKey]
+    if (isRunning(handler)) return response.listenerCount("drain") > 0 ? guessTimeMax : handlerTimeMax
+    if (isComplete || handler && handler === this.#outlasted) return 0
+    const hasResponded = this.#hasResponded || response.headersSent || this.#isUpgraded
+    return hasResponded && this.#unsettled.size === 0 ? 0 : guessTimeMax
+  }
+
+  /** A WebSocket answers its request on the socket, and leaves the response unused. */
+  get #isUpgraded() {
+    const {upgrade, headers} = this.#response.req
+    // The request of Fastify's injectWS has only headers.
+    return Boolean(upgrade ?? headers.upgrade) && (!this.#reply || isHijacked(this.#reply))
+  }
+}
+
+/** Hold is what one request holds of one semaphore. */
+export class Hold {
+  #used
+  #onEnd
+
+  /**
+   * @param {Lease | undefined} lease is undefined if the request has passed in an outage.
+   * @param {Record<string, number>} paid is the lease's cost.
+   * @param {() => void} [onEnd]
+   */
+  constructor(lease, paid, onEnd) {
+    this.lease = lease
+    this.#used = {...paid}
+    this.#onEnd = onEnd
+  }
+
+  /**
+   * Corrects one of the request's costs. A consume cannot be corrected, so the lease takes its corrections too.
+   * @param {string} budget
+   * @param {number} difference
+   */
+  correct(budget, difference) {
+    const used = (this.#used[budget] ?? 0) + difference
+    this.lease?.settle({[budget]: Math.max(0, used)})
+    this.#used[budget] = used
+  }
+
+  end() {
+    this.#onEnd?.()
+    if (!this.lease) return
+    // Nobody is left to hear of a failed release, and the lease then ends with its TTL.
+    Reflect.apply(this.lease.release, this.lease, [Symbol.for("permitd.byLimiter")]).catch(() => {})
+  }
+}
+
+/**
+ * Has f called before each call of a method, with the same first argument.
+ * @param {any} object
+ * @param {string} name
+ * @param {(first: any) => void} f
+ */
+function beforeCalls(object, name, f) {
+  const method = object[name]
+  object[name] = (/** @type {unknown[]} */ ...args) => {
+    f(args[0])
+    return method.apply(object, args)
+  }
+}
+
+/** @type {(response: Response) => any} Only the response has the socket if Fastify's injectWS has made the request. */
+export const socketOf = response => response?.req?.socket ?? response?.socket
+
+/** @type {(response: Response) => boolean} */
+const isClosed = response => Boolean(response.destroyed || socketOf(response)?.destroyed)
+
+/**
+ * Calls f once, when a response is complete or its caller has left.
+ * @param {Response} response
+ * @param {() => void} f
+ * @returns {() => void} a function that stops listening
+ */
+export function onClose(response, f) {
+  // A response that waits behind another one on its connection gets no event of its own.
+  const emitters = [response, socketOf(response)]
+  let isListening = true
+  const stop = () => {
+    isListening = false
+    for (const emitter of emitters) emitter.off("close", closed)
+  }
+  const closed = () => {
+    // An emitter still calls a listener that was removed during the event.
+    if (!isListening) return
+    stop()
+    f()
+  }
+  if (isClosed(response)) closed()
+  else for (const emitter of emitters) emitter.on("close", closed)
+  return stop
+}

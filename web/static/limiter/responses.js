@@ -1,0 +1,171 @@
+// This file has what a limiter writes into a response: headers, refusals, and the cut after a missing await.
+
+import {builtin, sleepInBackground} from "./runtime.js"
+
+/** @import {Balance} from "../permitd.js" */
+/** @import * as api from "../limiter.js" */
+
+/** @typedef {any} Response It is a ServerResponse of Node, whose types this package does not depend on. */
+
+// Without a response, the program must await admit at the latest this long after its verdict.
+const awaitTimeMax = 5000
+// headerIntegerMax is the largest integer of a structured field (RFC 9651).
+const headerIntegerMax = 999_999_999_999_999
+
+/** @implements {api.Refused} */
+export class Refused extends Error {
+  /**
+   * @param {number} status
+   * @param {Record<string, string>} [headers]
+   */
+  constructor(status, headers = {}) {
+    super(status === 429 ? "too many requests" : "the request is refused")
+    this.name = "Refused"
+    this.status = status
+    this.statusCode = status
+    // Without this, Koa logs each refusal as a crash.
+    this.expose = true
+    this.headers = headers
+  }
+}
+
+/** @type {(reply: any) => Response} It takes Node's response, Fastify's reply, or undefined. */
+export const responseOf = reply => reply?.setHeader ? reply : reply?.raw
+
+/**
+ * Returns all headers of an admission or a refusal. The RateLimit headers are those of server/internal/ratelimit.
+ * @param {object} answer
+ * @param {Record<string, Balance>} [answer.budgets]
+ * @param {{enforced?: Record<string, Balance>}} [answer.trial] says that the semaphore only observes. Callers must not
+ *   slow down for a budget that is not enforced.
+ * @param {number} [answer.retryAfter] is present if waiting can help. With 0, the caller waits for the least time.
+ * @returns {Record<string, string>}
+ */
+export function headersOf({budgets: all, trial, retryAfter}) {
+  const budgets = (trial ? trial.enforced : all) ?? {}
+  let policies = ""
+  let limits = ""
+  for (const name of Object.keys(budgets).sort()) {
+    const {quota, window_ms: windowMs, remaining, refill_ms: refillMs = 0} = budgets[name]
+    const id = `${limits && ", "}"${encodeURIComponent(name)}"`
+    // The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
+    const window = seconds(windowMs)
+    policies += `${id};q=${headerInteger(quota * (1000 * window / windowMs))};w=${window}`
+    const left = headerInteger(remaining)
+    const refill = seconds(refillMs)
+    limits += `${id};a=${left};r=${left}${refill > 0 ? `;w=${refill};t=${refill}` : ""}`
+  }
+  /** @type {Record<string, string>} */
+  const headers = limits ? {"RateLimit-Policy": policies, "RateLimit": limits} : {}
+  if (retryAfter !== undefined) headers["Retry-After"] = String(Math.max(1, seconds(retryAfter)))
+  return headers
+}
+
+/** @type {(n: number) => number} */
+const headerInteger = n => Math.min(Math.max(0, Math.floor(n)), headerIntegerMax)
+
+/** @type {(ms: number) => number} */
+const seconds = ms => Math.ceil(ms / 1000)
+
+/**
+ * @param {Response} response may be undefined.
+ * @param {Record<string, string>} headers
+ */
+export function setHeaders(response, headers) {
+  if (!response || response.headersSent) return
+  for (const name in headers) response.setHeader(name, headers[name])
+}
+
+/**
+ * Prepares a response for a refusal that the program or its framework will answer. Many error handlers turn each error
+ * that they do not know into 500, so the refusal's status replaces that one.
+ * @param {Response} response may be undefined.
+ * @param {Refused} refused
+ */
+export function noteRefusal(response, {status, headers}) {
+  if (!response) return
+  setHeaders(response, headers)
+  const {writeHead} = response
+  response.writeHead = (/** @type {number} */ given, /** @type {unknown[]} */ ...rest) => {
+    if (given !== 500) return writeHead.call(response, given, ...rest)
+    setHeaders(response, headers) // An error handler may have removed all headers.
+    const reason = isHTTP2(response) ? [] : [titleOf(status)]
+    return writeHead.call(response, status, ...reason, rest.find(argument => typeof argument === "object"))
+  }
+}
+
+/**
+ * @param {Response} response
+ * @param {Refused} refused
+ */
+export function sendRefusal(response, {status, headers}) {
+  response.writeHead(status, {...headers, "Content-Type": "application/problem+json"})
+  response.end(JSON.stringify({title: titleOf(status), status}))
+}
+
+/** @type {(status: number) => string} */
+const titleOf = status => builtin("node:http").STATUS_CODES[status]
+
+/** @type {(response: Response) => boolean} */
+const isHTTP2 = response => response.req?.httpVersionMajor === 2
+
+/**
+ * Ends a response so that its caller sees that it is incomplete.
+ * @param {Response} response
+ */
+export function cutOff(response) {
+  // Without an error, an HTTP/2 stream would end like a success. With HTTP/1, the server would log it as the caller's.
+  response.destroy(isHTTP2(response) ? new Error("the limiter has cut the response off") : undefined)
+}
+
+/**
+ * Returns a promise that settles as the verdict does, and keeps a missing await from lifting the limit. A response that
+ * begins before anybody waits for the promise is cut off. Without such a response, the mistake becomes an unhandled
+ * rejection at the first request, and not only at the first refusal.
+ * @template T
+ * @param {Promise<T>} verdict
+ * @param {Response} response may be undefined.
+ * @param {() => void} onCutOff
+ * @returns {Promise<T>}
+ */
+export function expectAwait(verdict, response, onCutOff) {
+  const observed = new ObservedPromise((resolve, reject) => verdict.then(resolve, reject))
+  const canCutOff = Boolean(response?.writeHead) && !response.headersSent
+  // Both write and end call writeHead, but Deno throws if the response is destroyed that late.
+  for (const name of canCutOff ? ["writeHead", "write", "end"] : []) {
+    const send = response[name]
+    response[name] = (/** @type {unknown[]} */ ...args) => {
+      if (!observed.isAwaited) {
+        onCutOff()
+        cutOff(response)
+      }
+      return send.apply(response, args)
+    }
+  }
+  const check = async () => {
+    if (observed.isAwaited || canCutOff) return
+    await sleepInBackground(awaitTimeMax)
+    if (!observed.isAwaited) throw new TypeError("admit was called without await, so it limits nothing")
+  }
+  // This handler does not count as waiting. It keeps a refusal that is awaited late from ending the process.
+  Promise.prototype.then.call(observed, check, check)
+  return observed
+}
+
+/**
+ * ObservedPromise notes whether anybody waits for it. Only for a subclass of Promise does await call then.
+ * @extends {Promise<any>}
+ */
+class ObservedPromise extends Promise {
+  isAwaited = false
+
+  static get [Symbol.species]() {
+    return Promise
+  }
+
+  /** @type {Promise<any>["then"]} */
+  then(onValue, onError) {
+    this.isAwaited = true
+    return super.then(onValue, onError)
+  }
+}
