@@ -10,19 +10,16 @@ import (
 	"fmt"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/callopt"
+	"github.com/permitd/permitd/server/internal/limiting"
 )
 
 const (
 	// probeEvery is the time between two probes while permitd is bypassed.
 	probeEvery = time.Second
-
-	// retryEvery is the pause between the attempts of a request that waits only for permitd to come back.
-	retryEvery = 100 * time.Millisecond
 
 	// halfCloseWait is how long a free permit is still awaited when the request's context has ended. To net/http, a
 	// caller that has closed only its sending side looks like one that has left.
@@ -130,8 +127,6 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	// The lease's context derives from ctx, and outlives the caller.
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(caller))
 	s.markUnused = func() { cancel(callopt.ErrUnused) }
-	timeout := time.AfterFunc(l.cfg.UnavailableAfter, func() { cancel(client.ErrUnavailable) })
-	defer timeout.Stop()
 
 	// A caller that leaves cancels the acquire, but only once the request has to wait or halfCloseWait has passed.
 	var watching sync.Once
@@ -145,22 +140,14 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	defer time.AfterFunc(halfCloseWait, watchCaller).Stop()
 
 	request := s.acquire
-	// reached is true while permitd answers. The timeout runs only while reached is false.
-	var reached atomic.Bool
 	request.Waiting = func(w client.Waiting) {
 		watchCaller()
 		l.queueing.Store(w.Err == nil && w.Cause != client.CauseRecovering)
-		_, answered := errors.AsType[*client.Problem](w.Err)
-		switch {
-		case w.Err == nil, answered && !client.IsUnavailable(w.Err):
-			reached.Store(true)
-			timeout.Stop()
-		case reached.Load():
-			reached.Store(false)
-			timeout.Reset(l.cfg.UnavailableAfter)
-		}
 	}
-	err = l.sendUntilAnswered(ctx, s, request)
+	// A request that can go on without permitd, or that has a Timeout of its own, is not retried.
+	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
+	patience := limiting.Patience{UnavailableAfter: l.cfg.UnavailableAfter, Retries: retries}
+	err = patience.Ask(ctx, cancel, request, func(r client.Request) error { return l.send(ctx, s, r) })
 	watching.Do(func() {}) // From here on, watchCaller does nothing, so stopWatching is safe to read.
 	if stopWatching != nil && !stopWatching() {
 		return caller.Err()
@@ -171,32 +158,11 @@ func (l *Limiter) acquire(s *requestState) (err error) {
 	return s.lease.Context().Err() // The timeout may have fired just as the grant came.
 }
 
-// sendUntilAnswered calls send, and retries while permitd is unavailable, until ctx ends. The client's own retries stop
-// when the request's Wait is over, which with NoWait is at once. A request that can go on without permitd, or that has
-// a Timeout of its own, is not retried.
-func (l *Limiter) sendUntilAnswered(ctx context.Context, s *requestState, request client.Request) error {
-	retries := l.cfg.LocalLimit == 0 && !l.cfg.DryRun && request.Timeout == 0
-	waitEnd := time.Now().Add(request.Wait)
-	for {
-		err := l.send(ctx, s, request)
-		if !retries || !client.IsUnavailable(err) || time.Now().Before(waitEnd) {
-			return err
-		}
-		request.Waiting(client.Waiting{Err: err})
-		request.Wait = client.NoWait
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(retryEvery):
-		}
-	}
-}
-
 // send makes one acquire or consume, and puts its result into the request's state.
 func (l *Limiter) send(ctx context.Context, s *requestState, request client.Request) (err error) {
 	if s.consumes {
 		consumed, err := l.cfg.Client.Consume(ctx, s.semaphore, request)
-		s.balances = enforcedBudgets(consumed.Budgets, consumed.Trial)
+		s.balances = limiting.Enforced(consumed.Budgets, consumed.Trial)
 		return err
 	}
 	s.lease, err = l.cfg.Client.Acquire(ctx, s.semaphore, request)

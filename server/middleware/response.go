@@ -163,7 +163,7 @@ func (w *responseWriter) classify(meter *usage.Meter, panicked bool) ending {
 	callerLeft := w.broken() || s.body.source.Context().Err() != nil
 	workDone := meter.Seen().Output > 0 || (callerLeft && s.body.complete())
 	switch {
-	case s.exchange.Result == exchange.Unsent:
+	case s.exchange.IsUnsent():
 		return endUnsent
 	case !w.cutShort(panicked):
 		return endComplete

@@ -3,23 +3,10 @@ package middleware
 // This file has what the limiter does differently during a trial. That is when a semaphore only observes: it grants
 // what exceeds its limits, and counts that, so that an operator can try the limits before enforcing them.
 
-import (
-	"sync"
-
-	"github.com/permitd/permitd/server/client"
-)
+import "sync"
 
 // burstsMax is the number of semaphores and tenants whose bursts are remembered. Beyond it, all are learned anew.
 const burstsMax = 10_000
-
-// enforcedBudgets returns the budgets of an answer that callers may see. It leaves out those on trial, since
-// callers that saw them would slow down for a limit that is not enforced.
-func enforcedBudgets(all map[string]client.Balance, trial *client.Trial) map[string]client.Balance {
-	if trial != nil {
-		return trial.Enforced
-	}
-	return all
-}
 
 // trialBursts remembers the bursts of semaphores that only observe. A burst is the largest cost that a budget allows.
 //

@@ -1,5 +1,5 @@
 // Package exchange lets the middleware tell the proxy that a request's permit is lost, and the proxy tell the
-// middleware how far the request got.
+// middleware how far the request got. A limiter further in also reports its refusal here.
 package exchange
 
 import (
@@ -26,7 +26,7 @@ const (
 	Complete
 )
 
-// Exchange belongs to the goroutine of a request's handler, except for AwaitsCost.
+// Exchange belongs to the goroutine of a request's handler, except for its atomic fields.
 type Exchange struct {
 	// Permit ends when the permit is lost, but not when the caller leaves. It is nil if the request has no permit.
 	Permit context.Context
@@ -37,12 +37,34 @@ type Exchange struct {
 	// AwaitsCost is set by the middleware while the request's cost may depend on the rest of a response that is not
 	// a stream.
 	AwaitsCost atomic.Bool
+
+	// refused is atomic, because a handler such as http.TimeoutHandler runs the next one in another goroutine.
+	refused atomic.Bool
+	// outer is the exchange of the next middleware further out, or nil.
+	outer *Exchange
 }
 
 type key struct{}
 
 // With returns a context that carries e.
-func With(ctx context.Context, e *Exchange) context.Context { return context.WithValue(ctx, key{}, e) }
+func With(ctx context.Context, e *Exchange) context.Context {
+	e.outer = From(ctx)
+	return context.WithValue(ctx, key{}, e)
+}
 
-// From returns the exchange of a request that has passed the middleware.
-func From(ctx context.Context) *Exchange { return ctx.Value(key{}).(*Exchange) }
+// From returns the exchange of a request that has passed the middleware, and otherwise nil.
+func From(ctx context.Context) *Exchange {
+	e, _ := ctx.Value(key{}).(*Exchange)
+	return e
+}
+
+// Refuse notes that a limiter answers the request of ctx. No middleware around it then takes the answer for a
+// backend's, which would make all its callers back off.
+func Refuse(ctx context.Context) {
+	for e := From(ctx); e != nil; e = e.outer {
+		e.refused.Store(true)
+	}
+}
+
+// IsUnsent reports whether the upstream got nothing of the request.
+func (e *Exchange) IsUnsent() bool { return e.Result == Unsent || e.refused.Load() }

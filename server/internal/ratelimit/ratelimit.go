@@ -1,4 +1,4 @@
-// Package ratelimit writes the RateLimit-Policy and RateLimit headers of draft-ietf-httpapi-ratelimit-headers.
+// Package ratelimit writes Retry-After, and RateLimit-Policy and RateLimit of draft-ietf-httpapi-ratelimit-headers.
 //
 // In RateLimit-Policy, q is the quota for each window of w seconds. In RateLimit, r is what remains, and t is the
 // seconds until the refill. Revision 12 renamed r and t to a and w. Both pairs are sent, since a client ignores
@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -47,6 +48,11 @@ func SetHeaders[B ~Balance](h http.Header, budgets map[string]B) {
 	}
 	h.Set("RateLimit-Policy", strings.Join(policies, ", "))
 	h.Set("RateLimit", strings.Join(limits, ", "))
+}
+
+// SetRetryAfter sets Retry-After to so many milliseconds, rounded up to at least one second.
+func SetRetryAfter(h http.Header, ms int64) {
+	h.Set("Retry-After", strconv.FormatInt(max(1, seconds(ms)), 10))
 }
 
 func seconds(ms int64) int64 { return (ms + 999) / 1000 }

@@ -1,0 +1,224 @@
+package limiter
+
+// This file asks permitd. A call that finds no server starts an outage. During an outage no request asks, and a probe
+// looks for the server instead.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
+	"github.com/permitd/permitd/server/internal/limiting"
+)
+
+const (
+	// probeEvery is the pause between the probes of an outage.
+	probeEvery = 250 * time.Millisecond
+	// localPollEvery is how often a request looks for room in its process during an outage.
+	localPollEvery = concurrencyWait / 5
+)
+
+// errOutage is the error of a call that permitd has not answered, or that was not sent because of an outage.
+var errOutage = fmt.Errorf("the limiter cannot reach permitd: %w", client.ErrUnavailable)
+
+// decide admits a request, or returns the reason not to. After an error, the caller must release the admission.
+func (a *Admission) decide(ctx context.Context, user string, call Call) (err error) {
+	l := a.limiter
+	a.semaphore, err = l.semaphoreOf(user)
+	if err != nil {
+		return err
+	}
+	a.ctx = ctx
+	a.earlier = FromContext(ctx)
+	request := l.requestFor(call)
+	a.paid = request.Cost
+	needsPermit := l.options.Concurrency > 0 || call.Cost != 0
+	if a.earlier == nil {
+		err = a.pay(request, needsPermit)
+	} else {
+		err = a.payAgain(request, needsPermit)
+	}
+	a.ctx = context.WithValue(a.ctx, admissionKey{}, a)
+	return err
+}
+
+func (a *Admission) pay(request client.Request, needsPermit bool) error {
+	if needsPermit {
+		return a.acquire(request)
+	}
+	return a.consume(request)
+}
+
+// consume pays a request's cost, and holds nothing.
+func (a *Admission) consume(request client.Request) error {
+	l := a.limiter
+	consumed, err := l.consume(a.ctx, a.semaphore, request)
+	if err != nil {
+		return l.unlessFailingOpen(err)
+	}
+	if len(consumed.Budgets) == 0 {
+		l.warnOnce("a limiter limits nothing, because it finds no budget and has no concurrency")
+	}
+	a.budgets = limiting.Enforced(consumed.Budgets, consumed.Trial)
+	return nil
+}
+
+func (l *Limiter) consume(ctx context.Context, semaphore string, r client.Request) (c client.Consumed, err error) {
+	asking, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	err = l.ask(asking, cancel, r, func(r client.Request) (err error) {
+		c, err = l.client.Consume(asking, semaphore, r)
+		return err
+	})
+	return c, err
+}
+
+// acquire gives the admission a permit, even after an error.
+func (a *Admission) acquire(request client.Request) error {
+	l := a.limiter
+	p := &permit{holders: 1, paid: request.Cost, owed: map[string]int64{}}
+	a.permit = p
+	request.Limit = l.options.Concurrency
+	request.PerUser = true
+
+	// A caller that leaves ends the wait. It does not end the lease, whose context derives from asking.
+	asking, cancel := context.WithCancelCause(context.WithoutCancel(a.ctx))
+	stopWatching := context.AfterFunc(a.ctx, func() { cancel(callopt.ErrUnused) })
+	err := l.ask(asking, cancel, request, func(r client.Request) (err error) {
+		p.lease, err = l.acquireWithAnyLimit(asking, a.semaphore, r)
+		return err
+	})
+	if callerLeft := !stopWatching(); callerLeft {
+		cancel(callopt.ErrUnused) // The AfterFunc may not have run yet, and the release must refund the cost.
+		return context.Cause(a.ctx)
+	}
+	if err != nil {
+		if err = l.unlessFailingOpen(err); err == nil && l.options.Concurrency > 0 {
+			p.freeLocal, err = l.awaitLocalPermit(a.semaphore)
+		}
+		return err
+	}
+	if asking.Err() != nil { // The patience has ended just as the grant came, and with it the lease's context.
+		return errOutage
+	}
+
+	a.budgets = limiting.Enforced(p.lease.Budgets, p.lease.Trial)
+	if l.options.Concurrency == 0 { // The lease only carries the cost, so its loss cuts nothing off.
+		return nil
+	}
+	if l.options.FailOpen { // Otherwise an outage would double the user's concurrency.
+		p.freeLocal = l.takeLocalPermit(a.semaphore)
+	}
+	ctx, end := context.WithCancelCause(a.ctx)
+	a.ctx = ctx
+	p.onLoss(end)
+	return nil
+}
+
+// acquireWithAnyLimit asks again with the user's limit if the server keeps that of an earlier deployment.
+func (l *Limiter) acquireWithAnyLimit(ctx context.Context, semaphore string, r client.Request) (*client.Lease, error) {
+	lease, err := l.client.Acquire(ctx, semaphore, r)
+	if p, ok := errors.AsType[*client.Problem](err); ok && p.Is(client.ErrLimitMismatch) && p.Existing > 0 {
+		command := fmt.Sprintf("permitd template put '%s/*' %d", l.name, r.Limit)
+		if l.options.Rate != "" { // Without it, all users would fill the room for names whose requests name a rate.
+			command += fmt.Sprintf(" --rate '%s'", l.options.Rate)
+		}
+		l.warnOnce("a limiter has a new concurrency", "advice",
+			fmt.Sprintf("known users keep %d; this template changes all users: `%s`", p.Existing, command))
+		r.Limit = p.Existing
+		lease, err = l.client.Acquire(ctx, semaphore, r)
+	}
+	isAboveLimit := func(slot int) bool { return slot >= r.Limit }
+	if err == nil && r.Limit > 0 && !lease.OverLimit && slices.ContainsFunc(lease.Permits[0].Slots, isAboveLimit) {
+		l.warnOnce("a template or a declaration overrides a limiter's concurrency with a higher limit")
+	}
+	return lease, err
+}
+
+// ask calls send as limiting.Patience.Ask does. It returns errOutage if an outage is going on, or if send begins one.
+func (l *Limiter) ask(
+	ctx context.Context, cancel context.CancelCauseFunc, request client.Request, send func(client.Request) error,
+) error {
+	if l.shared.inOutage.Load() {
+		return errOutage
+	}
+	patience := limiting.Patience{UnavailableAfter: l.options.UnavailableAfter, Retries: !l.options.FailOpen}
+	err := patience.Ask(ctx, cancel, request, send)
+	if !client.IsUnavailable(err) {
+		return err
+	}
+	cause := context.Cause(ctx)
+	if cause != nil && cause != client.ErrUnavailable { // The caller has left between two attempts.
+		return cause
+	}
+	if !l.shared.inOutage.Swap(true) {
+		consequence := "answers 503"
+		if l.options.FailOpen {
+			consequence = "fails open"
+		}
+		l.warn("the server is unavailable, so a limiter "+consequence, "error", err)
+		go l.probe()
+	}
+	return errOutage
+}
+
+func (l *Limiter) unlessFailingOpen(err error) error {
+	if err == errOutage && l.options.FailOpen {
+		return nil
+	}
+	return err
+}
+
+// probe asks for a name that no user has, until a server answers or the client is closed. Even a refusal ends the
+// outage.
+func (l *Limiter) probe() {
+	request := client.Request{Timeout: l.options.UnavailableAfter}
+	for {
+		_, err := l.client.Consume(context.Background(), l.name+"/", request)
+		if client.IsUnavailable(err) {
+			time.Sleep(probeEvery)
+			continue
+		}
+		l.shared.inOutage.Store(false)
+		if !errors.Is(err, client.ErrClosed) {
+			l.warn("the server is available again for a limiter")
+		}
+		return
+	}
+}
+
+// awaitLocalPermit is takeLocalPermit with a short wait. Its error is client.ErrNoPermit.
+func (l *Limiter) awaitLocalPermit(semaphore string) (free func(), err error) {
+	for waited := time.Duration(0); ; waited += localPollEvery {
+		if free := l.takeLocalPermit(semaphore); free != nil {
+			return free, nil
+		}
+		if waited >= concurrencyWait {
+			return nil, client.ErrNoPermit
+		}
+		time.Sleep(localPollEvery)
+	}
+}
+
+// takeLocalPermit counts a request against its user's concurrency in this process. It returns nil if there is no room.
+func (l *Limiter) takeLocalPermit(semaphore string) (free func()) {
+	s := l.shared
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running[semaphore] >= l.options.Concurrency {
+		return nil
+	}
+	s.running[semaphore]++
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.running[semaphore]--
+		if s.running[semaphore] == 0 {
+			delete(s.running, semaphore)
+		}
+	}
+}

@@ -1,0 +1,169 @@
+package limiter
+
+// A request can meet one limiter twice, as on a router and again on one of its routes. With a concurrency of 1 it would
+// then wait for its own permit, even if it only wanted to pay, since a consume needs a free permit too.
+//
+// So each Admission travels in the request's context, and a later one for the same user shares its permit. Say the
+// first has paid 1, and the second costs 800. The second checks that 800 are left, and the release reports 801 as used.
+
+import (
+	"errors"
+	"maps"
+	"net/http"
+	"strings"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/limiting"
+)
+
+// payAgain is pay for a request that has an earlier admission, which may be of another limiter or user.
+func (a *Admission) payAgain(request client.Request, needsPermit bool) error {
+	isPaid := false
+	if last := a.findEarlier(func(e *Admission) bool { return a.byHandler && e.byHandler }); last != nil {
+		a.budgets = last.budgets
+		request.Cost, a.paid = last.difference(request.Cost)
+		isPaid = isFree(request.Cost)
+	}
+	holder := a.findEarlier(func(e *Admission) bool { return e.permit != nil && e.permit.join() })
+	switch {
+	case holder == nil && isPaid && !needsPermit:
+		return nil
+	case holder == nil:
+		return a.pay(request, needsPermit)
+	case isPaid || holder.permit.lease == nil:
+		a.permit = holder.permit
+		return nil
+	}
+
+	// Without a concurrency, any number of requests could owe the same balance. So owing is only for a template's limit.
+	if a.limiter.options.Concurrency == 0 {
+		request.Wait = client.NoWait
+		err := a.pay(request, needsPermit)
+		if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CausePermits {
+			holder.permit.leave()
+			return err
+		}
+	}
+	a.permit = holder.permit
+	return a.payAtRelease(request)
+}
+
+// findEarlier returns the request's latest admission for the same limiter and user that is not released and that
+// matches.
+func (a *Admission) findEarlier(matches func(*Admission) bool) *Admission {
+	for e := a.earlier; e != nil; e = e.earlier {
+		if e.semaphore == a.semaphore && e.limiter.client == a.limiter.client && !e.released.Load() && matches(e) {
+			return e
+		}
+	}
+	return nil
+}
+
+// payAtRelease adds a cost to the lease that the request holds, if the user's balances cover it.
+func (a *Admission) payAtRelease(request client.Request) error {
+	l, p := a.limiter, a.permit
+	if len(p.lease.Budgets) == 0 {
+		return nil
+	}
+	request.Wait = client.NoWait
+	peek := request
+	peek.Cost = nil
+	peek.Peek = true
+	found, err := l.consume(a.ctx, a.semaphore, peek)
+	if problem, ok := errors.AsType[*client.Problem](err); ok && problem.Kind == client.KindUpgradeRequired {
+		found, err = client.Consumed{Budgets: p.lease.Budgets, Trial: p.lease.Trial}, nil
+	}
+	if err == nil {
+		a.budgets, err = p.oweIfCovered(request.Cost, found)
+	}
+	if short, ok := err.(*shortage); ok && short.mayExceedBurst {
+		// Only the server knows the burst. It cannot grant this consume, because the balance is short.
+		if _, refusal := l.consume(a.ctx, a.semaphore, request); errors.Is(refusal, client.ErrInvalid) {
+			return refusal
+		}
+	}
+	return l.unlessFailingOpen(err)
+}
+
+// shortage is the refusal of a cost that the balances do not cover.
+type shortage struct {
+	*client.Problem
+	budgets        map[string]client.Balance
+	mayExceedBurst bool
+}
+
+func (s *shortage) Unwrap() error { return s.Problem }
+
+// oweIfCovered lets the release pay costs, and returns the enforced balances after that. Its error is a *shortage.
+func (p *permit) oweIfCovered(costs map[string]int64, found client.Consumed) (map[string]client.Balance, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	enforced := limiting.Enforced(found.Budgets, found.Trial)
+	left := map[string]client.Balance{}
+	for budget, b := range enforced {
+		cost := costIn(costs, costNameOf(budget))
+		after := b
+		after.Remaining -= p.owed[costNameOf(budget)] + cost
+		left[budget] = after
+		if after.Remaining < 0 && cost > 0 {
+			refillMS := float64(-after.Remaining) * float64(b.WindowMS) / float64(max(1, b.Quota))
+			problem := &client.Problem{Status: http.StatusLocked, Kind: client.KindNoPermit}
+			problem.RetryAfterMS = max(b.RefillMS, int64(min(refillMS, float64(b.WindowMS))))
+			return nil, &shortage{Problem: problem, budgets: enforced, mayExceedBurst: cost > b.Remaining}
+		}
+	}
+	for name := range costNames(found.Budgets, costs) {
+		p.owe(name, costIn(costs, name))
+	}
+	return left, nil
+}
+
+// difference returns by how much costs exceed what a has paid, and the higher of the two. Both name each known cost,
+// because the server charges 1 of any other.
+func (a *Admission) difference(costs map[string]int64) (unpaid, highest map[string]int64) {
+	names := costNames(a.budgets, costs)
+	maps.Copy(names, costNames(nil, a.paid))
+	unpaid, highest = map[string]int64{}, map[string]int64{}
+	for name := range names {
+		highest[name] = max(costIn(costs, name), costIn(a.paid, name))
+		unpaid[name] = highest[name] - costIn(a.paid, name)
+	}
+	return unpaid, highest
+}
+
+// costNames returns the names in costs, and those of the costs that the budgets count.
+func costNames(budgets map[string]client.Balance, costs map[string]int64) map[string]bool {
+	names := map[string]bool{}
+	for budget := range budgets {
+		names[costNameOf(budget)] = true
+	}
+	for name := range costs {
+		names[name] = true
+	}
+	return names
+}
+
+// costNameOf returns the name of the cost that a budget counts. The rates of a list are requests, requests2 and so on.
+func costNameOf(budget string) string {
+	if strings.TrimRight(budget, "0123456789") == requests {
+		return requests
+	}
+	return budget
+}
+
+// costIn returns the cost with this name, which is 1 by default.
+func costIn(costs map[string]int64, name string) int64 {
+	if cost, named := costs[name]; named {
+		return cost
+	}
+	return 1
+}
+
+func isFree(costs map[string]int64) bool {
+	for _, cost := range costs {
+		if cost != 0 {
+			return false
+		}
+	}
+	return true
+}
