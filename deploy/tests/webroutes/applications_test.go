@@ -1,12 +1,12 @@
-// Package webroutes tests the limiters of the Python and JavaScript libraries in real web frameworks.
+// Package webroutes tests the limiters of the Python, JavaScript and Go libraries in real web frameworks.
 //
-// Each framework has a small application in testdata, which runs in two processes. All scenarios share those, because
-// a framework is slow to start. Each scenario has a permitd server of its own. To add a framework, write its
-// application and add it to frameworks. To add a scenario, add it to scenarios.
+// Each framework has a small application in testdata or in go_application_test.go, which runs in two processes. All
+// scenarios share those, because a framework is slow to start. Each scenario has a permitd server of its own. To add a
+// framework, write its application and add it to frameworks. To add a scenario, add it to scenarios.
 //
 // # The contract of an application
 //
-// An application listens at the address in its command, and logs to its standard output or error. It has two routes.
+// An application listens at the address in its command, and logs to its standard output or error. It has four routes.
 // Each takes a JSON object, which is an order:
 //
 //	permitd   The URL of a client. The application keeps one client for each URL.
@@ -14,12 +14,18 @@
 //	options   The limiter's options, under their names in Python, such as fail_open. Durations are texts, such as "1s".
 //	call      The options of admit. It may be missing.
 //	user      The user for admit, which can be any JSON value.
+//	earlier   A list of objects with user and call. The request first meets the limiter once for each.
+//	explicit  Whether the order's own user and call go to admit, although the framework has a middleware.
+//	settle    If this is present, the handlers answer and hold settle with that number before they answer.
 //	handler   What the route does once the request is admitted.
 //	gate      The host:port through which the test controls the handler.
 //	busy_ms   If this is present, the application sets a timer of 50 ms before it calls admit. The timer logs
 //	          "busy LIMITER", and then keeps all code of the process from running for so many milliseconds.
 //
 // POST /close closes and forgets the client for permitd, if there is one, and answers 200.
+//
+// POST /balances answers with what the user has left, as in {"requests": 2}. POST /reset resets the user, and answers
+// with the result, which is true or false, or null in Go. Both pass the call's rate on, and refuse as admit does.
 //
 // POST /limited limits the request as the manual shows for the framework, and catches no error. Then handler counts:
 //
@@ -51,9 +57,12 @@ const tools = "../../clients/.venv/bin/"
 type framework struct {
 	name string
 	// command starts one process. In its words, ADDRESS stands for the host:port, and PORT for the port of 127.0.0.1.
+	// SELF is the test binary.
 	command string
 	// noticesLeaving says that a request leaves the queue when its caller disconnects.
 	noticesLeaving bool
+	// hasMiddleware says that /limited uses a middleware, which charges a request once for each user.
+	hasMiddleware bool
 }
 
 const (
@@ -62,11 +71,13 @@ const (
 )
 
 var frameworks = []framework{
+	{name: "Go", command: goApplication + "net/http ADDRESS", noticesLeaving: true, hasMiddleware: true},
+	{name: "Echo", command: goApplication + "echo ADDRESS", noticesLeaving: true, hasMiddleware: true},
 	{name: "FastAPI", command: uvicorn + "fastapi_app:app", noticesLeaving: true},
 	{name: "Flask", command: gunicorn + "flask_app:app"},
 	{name: "Django with WSGI", command: gunicorn + "django_app:wsgi"},
 	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
-	{name: "Express", command: tools + "node testdata/express_app.mjs PORT", noticesLeaving: true},
+	{name: "Express", command: tools + "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true},
 	{name: "Fastify", command: tools + "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
 }
 
@@ -74,6 +85,7 @@ var frameworks = []framework{
 var permitdProgram string
 
 func TestMain(m *testing.M) {
+	actAsGoApplication()
 	permitdProgram = launch.ActAsPermitd()
 	m.Run()
 }
@@ -108,6 +120,7 @@ func (f framework) start(t *testing.T) (apps [2]application) {
 		address := testenv.Address(t)
 		_, port, _ := strings.Cut(address, ":")
 		words := strings.Fields(strings.NewReplacer("ADDRESS", address, "PORT", port).Replace(f.command))
+		words[0] = strings.Replace(words[0], "SELF", permitdProgram, 1)
 		testenv.Need(t, words[0])
 		cmd := exec.Command(words[0], words[1:]...)
 		cmd.Env = environment()

@@ -33,12 +33,22 @@ type order struct {
 	Handler string  `json:"handler"`
 	Gate    string  `json:"gate,omitempty"`
 	BusyMS  int     `json:"busy_ms,omitempty"`
+
+	Earlier  []meeting `json:"earlier,omitempty"`
+	Explicit bool      `json:"explicit,omitempty"`
+	Settle   *int64    `json:"settle,omitempty"`
+}
+
+// meeting is one of the times that a request meets a limiter.
+type meeting struct {
+	User any     `json:"user"`
+	Call options `json:"call,omitzero"`
 }
 
 type options struct {
 	Rate             string            `json:"rate,omitempty"`
 	Concurrency      int               `json:"concurrency,omitempty"`
-	Cost             map[string]int64  `json:"cost,omitempty"`
+	Cost             any               `json:"cost,omitempty"` // This is a number or a map.
 	Attributes       map[string]string `json:"attributes,omitempty"`
 	Wait             string            `json:"wait,omitempty"`
 	FailOpen         bool              `json:"fail_open,omitempty"`
@@ -110,11 +120,14 @@ func (s *site) get(process int, user any) *call { return s.send(process, s.order
 
 // gated starts a request with the handler hold or stream, which the test controls through the gate.
 func (s *site) gated(process int, user, handler string) (*call, *gate) {
+	return s.sendGated(process, s.order(user), handler)
+}
+
+func (s *site) sendGated(process int, o order, handler string) (*call, *gate) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	testenv.NoError(s, err)
 	g := &gate{t: s.T, listener: listener.(*net.TCPListener)}
 	s.Cleanup(g.close)
-	o := s.order(user)
 	o.Handler, o.Gate = handler, listener.Addr().String()
 	return s.send(process, o), g
 }

@@ -1,0 +1,219 @@
+package webroutes
+
+// This file has the applications for net/http and Echo. The test binary runs them, which saves linking another program.
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/labstack/echo/v4"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/limiter"
+	"github.com/permitd/permitd/server/limiter/echolimiter"
+)
+
+const goApplication = "SELF application "
+
+func (f framework) isGo() bool { return strings.HasPrefix(f.command, goApplication) }
+
+// actAsGoApplication serves until the process is stopped, if its command is that of a Go framework.
+func actAsGoApplication() {
+	if len(os.Args) != 4 || os.Args[1] != "application" {
+		return
+	}
+	limited := limitWithHandlers
+	if os.Args[2] == "echo" {
+		limited = limitWithEcho
+	}
+	mux := http.NewServeMux()
+	mux.Handle("POST /limited", withOrder(limited))
+	mux.Handle("POST /balances", withOrder(serveBalances))
+	mux.Handle("POST /reset", withOrder(serveReset))
+	mux.HandleFunc("POST /close", func(_ http.ResponseWriter, r *http.Request) {
+		if c, known := goClients.LoadAndDelete(readOrder(r).Permitd); known {
+			c.(*client.Client).Close()
+		}
+	})
+	log.Fatal(http.ListenAndServe(os.Args[3], mux))
+}
+
+// goClients has a *client.Client for each URL.
+var goClients sync.Map
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// readOrder reads the whole body, since net/http notices a disconnect only after that.
+func readOrder(r *http.Request) (o order) {
+	if err := json.Unmarshal(must(io.ReadAll(r.Body)), &o); err != nil {
+		panic(err)
+	}
+	return o
+}
+
+type goRoute func(http.ResponseWriter, *http.Request, *limiter.Limiter, order)
+
+// withOrder turns a panic into 500 as most applications do, since net/http would close the connection.
+func withOrder(route goRoute) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if reason := recover(); reason == http.ErrAbortHandler {
+				panic(reason)
+			} else if reason != nil {
+				http.Error(w, fmt.Sprint(reason), http.StatusInternalServerError)
+			}
+		}()
+		o := readOrder(r)
+		c, _ := goClients.LoadOrStore(o.Permitd, must(client.New(client.Config{URL: o.Permitd})))
+		call := o.Options.goCall()
+		l := must(limiter.New(c.(*client.Client), o.Limiter, limiter.Options{
+			Rate: call.Rate, Wait: call.Wait, Cost: call.Cost, Costs: call.Costs, Attributes: call.Attributes,
+			Concurrency: o.Options.Concurrency, FailOpen: o.Options.FailOpen,
+			UnavailableAfter: must(time.ParseDuration(o.Options.UnavailableAfter)),
+		}))
+		if o.BusyMS > 0 {
+			time.AfterFunc(50*time.Millisecond, func() { pauseProcess(o) })
+		}
+		route(w, r, l, o)
+	}
+}
+
+// pauseProcess stops this process for a while, as a hypervisor or a container's quota of processor time can.
+func pauseProcess(o order) {
+	const script = `kill -STOP "$PPID"; echo busy "$0"; sleep "$1"; kill -CONT "$PPID"`
+	pause := exec.Command("sh", "-c", script, o.Limiter, fmt.Sprint(float64(o.BusyMS)/1000))
+	pause.Stdout = os.Stdout
+	must(pause, pause.Run())
+}
+
+// goCall converts options that were decoded from JSON.
+func (o options) goCall() limiter.Call {
+	call := limiter.Call{Rate: o.Rate, Attributes: o.Attributes, Wait: must(time.ParseDuration(cmp.Or(o.Wait, "0")))}
+	switch cost := o.Cost.(type) {
+	case float64:
+		call.Cost = int64(cost)
+	case map[string]any:
+		call.Costs = map[string]int64{}
+		for name, amount := range cost {
+			call.Costs[name] = int64(amount.(float64))
+		}
+	}
+	return call
+}
+
+// idOf returns "" for a JSON value that is no ID.
+func idOf(user any) string {
+	if number, ok := user.(float64); ok {
+		return strconv.FormatFloat(number, 'f', -1, 64)
+	}
+	id, _ := user.(string)
+	return id
+}
+
+func serveBalances(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+	budgets, err := l.Balances(r.Context(), idOf(o.User), o.Call.goCall())
+	if err != nil {
+		l.Refuse(w, r, err)
+		return
+	}
+	remaining := map[string]int64{}
+	for name, b := range budgets {
+		remaining[name] = b.Remaining
+	}
+	_ = json.NewEncoder(w).Encode(remaining)
+}
+
+func serveReset(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+	if err := l.Reset(r.Context(), idOf(o.User), o.Call.goCall()); err != nil {
+		l.Refuse(w, r, err)
+		return
+	}
+	fmt.Fprint(w, "null")
+}
+
+// byMiddleware returns the meetings of an order that go through a middleware.
+func (o order) byMiddleware() []meeting {
+	if o.Explicit {
+		return o.Earlier
+	}
+	return append(o.Earlier, meeting{o.User, o.Call})
+}
+
+func limitWithHandlers(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+	var handler http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		must(o, runHandler(w, r, l, o))
+	})
+	for _, m := range slices.Backward(o.byMiddleware()) {
+		handler = l.Handler(func(*http.Request) string { return idOf(m.User) }, handler, m.Call.goCall())
+	}
+	handler.ServeHTTP(w, r)
+}
+
+func limitWithEcho(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+	e := echo.New()
+	for _, m := range o.byMiddleware() {
+		e.Use(echolimiter.Middleware(l, func(echo.Context) string { return idOf(m.User) }, m.Call.goCall()))
+	}
+	e.POST("/limited", func(c echo.Context) error { return runHandler(c.Response(), c.Request(), l, o) })
+	e.ServeHTTP(w, r)
+}
+
+func runHandler(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) error {
+	admission := limiter.FromContext(r.Context())
+	if o.Explicit {
+		var ok bool
+		if admission, ok = l.Admit(w, r, idOf(o.User), o.Call.goCall()); !ok {
+			return nil
+		}
+		defer admission.Release()
+	}
+	switch o.Handler {
+	case "fail":
+		return fmt.Errorf("the handler of %s fails", o.Limiter)
+	case "stream":
+		streamFrom(must(net.Dial("tcp", o.Gate)), w, r)
+		return nil
+	case "hold":
+		gate := must(net.Dial("tcp", o.Gate))
+		_, _ = io.Copy(io.Discard, gate)
+		_ = gate.Close()
+	}
+	if o.Settle != nil {
+		admission.Settle(*o.Settle)
+	}
+	fmt.Fprint(w, "ok")
+	return nil
+}
+
+// streamFrom returns when the gate closes or the request's context ends.
+func streamFrom(gate net.Conn, w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = gate.Close() })
+	for lines := bufio.NewScanner(gate); lines.Scan(); {
+		if lines.Text() == "fail" {
+			panic(http.ErrAbortHandler)
+		}
+		fmt.Fprintln(w, lines.Text())
+		_ = http.NewResponseController(w).Flush()
+	}
+}
