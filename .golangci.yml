@@ -22,6 +22,9 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
+        # These fail only after the release, and then log their error.
+        - (*github.com/permitd/permitd/server/client.Lease).Settle
+        - (*github.com/permitd/permitd/server/client.Lease).Backoff
     errorlint:
       comparison: false # sentinels that are not wrapped are compared
       asserts: false

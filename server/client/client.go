@@ -116,7 +116,7 @@ type simulation interface {
 	PermitdSimulation() (now func() time.Duration, dial dialFunc)
 }
 
-// loggedWarnings has the server's warnings that were logged.
+// loggedWarnings has the warnings that were logged.
 type loggedWarnings struct {
 	mu    sync.Mutex
 	texts []string
@@ -128,16 +128,21 @@ const warningsMax = 100
 // warn logs the server's warnings that are new.
 func (c *Client) warn(warnings []string) {
 	for _, text := range warnings {
-		w := c.warned
-		w.mu.Lock()
-		fresh := len(w.texts) < warningsMax && !slices.Contains(w.texts, text)
-		if fresh {
-			w.texts = append(w.texts, text)
-		}
-		w.mu.Unlock()
-		if fresh {
-			c.log.Warn("permitd: the server warns", "warning", text)
-		}
+		c.warnOnce("permitd: the server warns", text)
+	}
+}
+
+// warnOnce logs a warning, unless its text was logged before.
+func (c *Client) warnOnce(message, text string) {
+	w := c.warned
+	w.mu.Lock()
+	fresh := len(w.texts) < warningsMax && !slices.Contains(w.texts, text)
+	if fresh {
+		w.texts = append(w.texts, text)
+	}
+	w.mu.Unlock()
+	if fresh {
+		c.log.Warn(message, "warning", text)
 	}
 }
 

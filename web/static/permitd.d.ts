@@ -177,8 +177,8 @@ export class Lease implements AsyncDisposable {
   /** For how many milliseconds the lease can still be trusted without a renewal. 0: it is over. */
   validity(): number
   /**
-   * Notes what the work really used, by budget. The release refunds or charges the difference from the cost, so call it before. The
-   * last amount for each budget counts. Throws a RangeError unless all are whole numbers from 0 to 2^53.
+   * Notes what the work really used, by budget. The release refunds or charges the difference from the cost, so a call after it
+   * throws. The last amount for each budget counts. Throws a RangeError unless all are whole numbers from 0 to 2^53.
    */
   settle(used: Record<string, number>): void
   /** Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say. */

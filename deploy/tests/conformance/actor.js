@@ -121,6 +121,15 @@ function actor({tell, append, read, describe}) {
       if (used) asked[as].lease.settle(used)
       if (backoff) asked[as].lease.backoff(backoff)
     },
+    try_settle: ({as, used, backoff}) => {
+      try {
+        if (used) asked[as].lease.settle(used)
+        else asked[as].lease.backoff(backoff)
+        tell({as, is: "succeeded"})
+      } catch (error) {
+        fail(as, error)
+      }
+    },
     release: ({as}) => asked[as].end(),
     close: ({client, as}) => clients[client].close().then(() => tell({as, is: "closed"})),
     reset: async ({as}) => {

@@ -217,6 +217,12 @@ def obey(order, kind):
                 asked[order["as"]].lease.settle(**order["used"])
             if "backoff" in order:
                 asked[order["as"]].lease.backoff(order["backoff"])
+        case "try_settle":
+            try:
+                obey(order | {"do": "settle"}, kind)
+                tell(order["as"], "succeeded")
+            except RuntimeError as error:
+                tell(order["as"], "failed", detail=str(error))
         case "release":
             asked[order["as"]].end.set()
 

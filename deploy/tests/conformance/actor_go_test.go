@@ -71,7 +71,13 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 		case "cancel":
 			j.cancel()
 		case "settle":
-			j.settle(o)
+			_ = j.settle(o)
+		case "try_settle":
+			if err := j.settle(o); err != nil {
+				o.reportError("failed", err)
+			} else {
+				o.report(event{Is: "succeeded"})
+			}
 		case "release":
 			j.release()
 		case "close":
@@ -91,15 +97,16 @@ func (o order) config(cfg client.Config) client.Config {
 	return cfg
 }
 
-func (j *goJob) settle(o order) {
+func (j *goJob) settle(o order) (err error) {
 	lease := <-j.lease
 	if o.Used != nil {
-		lease.Settle(o.Used)
+		err = lease.Settle(o.Used)
 	}
 	if o.Backoff != "" {
-		lease.Backoff(must(time.ParseDuration(o.Backoff)))
+		err = lease.Backoff(must(time.ParseDuration(o.Backoff)))
 	}
 	j.lease <- lease
+	return err
 }
 
 func (o order) consume(from *client.Client) {

@@ -73,6 +73,37 @@ func settle(t *testing.T, a *actor) {
 	a.acquire("anna", "llm", client.Request{Cost: tokens(70)}).expect("granted")
 }
 
+func settleTooLate(t *testing.T, a *actor) {
+	s := startWithBudget(t)
+	a.connect("anna", s.url, "")
+	expect := func(k *ask, outcome string) {
+		t.Helper()
+		for _, o := range []order{{Used: tokens(1)}, {Backoff: "0ms"}} {
+			o.Do, o.As = "try_settle", k.as
+			a.order(o)
+			if e := k.expect(outcome); outcome == "failed" && !strings.Contains(e.Detail, "released already") {
+				t.Errorf("got %+v, want an error that names the release", e)
+			}
+		}
+	}
+	released := a.acquire("anna", "llm", client.Request{})
+	released.expect("granted")
+	expect(released, "succeeded")
+	released.release()
+	expect(released, "failed")
+
+	lost := a.acquire("anna", "llm", client.Request{})
+	s.breaks("llm", lost.expect("granted"), "")
+	lost.isLostAs("broken")
+	expect(lost, "succeeded")
+
+	closed := a.ask(order{Do: "acquire", Client: "anna", Semaphore: "llm", Linger: true})
+	closed.expect("granted")
+	a.close("anna")
+	closed.expect("stopping")
+	expect(closed, "succeeded")
+}
+
 func consume(t *testing.T, a *actor) {
 	s := startWithBudget(t)
 	a.connect("anna", s.url, "")

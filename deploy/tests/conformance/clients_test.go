@@ -115,6 +115,7 @@ var commonScenarios = []scenario{
 	{"pay costs and get slot names", 0, payCosts},
 	{"settle across a cut, and when closed", library, settle},
 	{"ask for a backoff", library, backOff},
+	{"fail to settle only after the program's own release", library, settleTooLate},
 	{"consume, warn once, and settle a lease that was lost", library, consume},
 	{"name a rate", 0, nameRate},
 	{"consume at a rate that they name", library, consumeAtRate},

@@ -74,7 +74,7 @@ class _Held:
 
     def settle(self, /, **used: int) -> None:
         """Notes what the work really used, by budget: whole numbers from 0 to 2**53. The release refunds or charges the difference
-        from the cost, so call it before. The last amount for each budget counts."""
+        from the cost, so a call after it raises RuntimeError. The last amount for each budget counts."""
         if any(isinstance(amount, bool) for amount in used.values()):
             raise TypeError("settle takes whole numbers, not True or False")
         used = {name: operator.index(amount) for name, amount in used.items()}
@@ -90,6 +90,9 @@ class _Held:
         self._note(backoff=duration(seconds(pause)))
 
     def _note(self, **fields: object) -> None:
+        # A limiter releases through the channel, which leaves the block alone. The program cannot foresee that, or a loss.
+        if self._block.released and not self.lost:
+            raise RuntimeError("the lease was released already: call settle and backoff before the release, inside the `with` block")
         self._asked.settlement = checked(self._asked.settlement | fields)  # replaced whole: another thread may be sending it
 
     def _abandon(self) -> None:

@@ -126,6 +126,15 @@ final class Actor {
                 orEmpty(order.used).forEach(job.lease::settle);
                 Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
             }
+            case "try_settle" -> {
+                try {
+                    orEmpty(order.used).forEach(job.lease::settle);
+                    Optional.ofNullable(order.backoff).map(Actor::duration).ifPresent(job.lease::backoff);
+                    tell(order, "succeeded", Map.of());
+                } catch (IllegalStateException e) {
+                    tell(order, "failed", Map.of("detail", describe(e)));
+                }
+            }
             case "close" -> {
                 CLIENTS.get(order.client).join().close();
                 tell(order, "closed", Map.of());

@@ -135,18 +135,27 @@ public final class Lease implements AutoCloseable {
      * the cost.
      *
      * @throws IllegalArgumentException if used is out of range, or the budget's name cannot be sent
+     * @throws IllegalStateException if the program has released the lease, unless that was lost
      */
     public void settle(String budget, long used) {
-        grant.settlement().setUsed(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
+        unsentSettlement().setUsed(Objects.requireNonNull(budget, "budget"), Request.checkAmount(used));
     }
 
     /**
      * Notes that the semaphore should grant nothing for this long after the release, up to its backoff_max.
      *
      * @throws IllegalArgumentException if pause is negative
+     * @throws IllegalStateException if the program has released the lease, unless that was lost
      */
     public void backoff(Duration pause) {
-        grant.settlement().setBackoff(pause);
+        unsentSettlement().setBackoff(pause);
+    }
+
+    private Settlement unsentSettlement() {
+        if (grant.wasReleaseCalled() && grant.loss().isEmpty()) {
+            throw new IllegalStateException("the lease was released already: call settle and backoff before close");
+        }
+        return grant.settlement();
     }
 
     /**
