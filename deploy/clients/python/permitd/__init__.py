@@ -43,17 +43,20 @@ Besides its methods, a lease has these attributes:
     over_limit             Whether a semaphore that only observes would have held the request back.
 """
 
+from ._admission import Admission
+from ._asgi import ASGIMiddleware
 from ._client import AsyncClient, AsyncLease, Client, Lease
 from ._constants import ErrorKind, LossReason, WaitCause
 from ._django import DjangoMiddleware
 from ._holding import AsyncHolding, Holding
 from ._limiter import AsyncLimiter, Limiter
-from ._middleware import ASGIMiddleware, WSGIMiddleware, init_flask
 from ._request import Balance, Consumed, ConsumeRequest, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
 from ._response import Refused
+from ._wsgi import WSGIMiddleware, init_flask
 
 __all__ = [
     "ASGIMiddleware",
+    "Admission",
     "AsyncClient",
     "AsyncHolding",
     "AsyncLease",

@@ -5,18 +5,19 @@ Django tells a middleware nothing about the end of a response, so the permits ar
 - The streamed body ends or fails.
 - Django closes the request. Closing the response would not do, because an outer middleware may replace it.
 - Django sends request_finished. Under ASGI, nothing else happens if the caller leaves while an outer middleware runs.
-- Python collects the request. Under ASGI, nothing else happens if the web server fails to send the response.
+- The request's thread ends. Under ASGI, nothing else happens if the web server cancels Django, or fails to send.
+- Python collects the request. That covers a test client, whose requests share one thread.
 """
 
 import asyncio
 import threading
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from importlib import import_module
 from typing import Any
 
-from ._middleware import HeldBody
-from ._response import Refused, Response, answer_to, current_response
+from ._response import Header, Refused, Response, answer_to, current_response
+from ._wsgi import HeldBody, WSGIResponse
 
 
 class DjangoMiddleware:
@@ -24,7 +25,8 @@ class DjangoMiddleware:
 
         MIDDLEWARE = [..., "permitd.DjangoMiddleware"]
 
-    It answers a view's Refused, adds the RateLimit headers, and holds a request's permits until the body has ended."""
+    It answers Refused, adds the RateLimit headers, and holds a request's permits until the body has ended.
+    List it before each middleware that calls admit."""
 
     sync_capable = True
     async_capable = True
@@ -40,7 +42,7 @@ class DjangoMiddleware:
         import_module("django.core.signals").request_finished.connect(self._end_this_thread)
 
     def __call__(self, request: Any) -> Any:
-        response = Response(is_wsgi=not hasattr(request, "scope"))
+        response = Response() if hasattr(request, "scope") else WSGIResponse()
         if not response.is_wsgi:
             weakref.finalize(request, response.end).atexit = False
         if self._is_async:
@@ -53,7 +55,7 @@ class DjangoMiddleware:
             raise
         finally:
             current_response.reset(token)
-        if not response.is_wsgi:
+        if response.holds_permits() and not response.is_wsgi:
             self._tie_to_this_thread(response)
         return answer
 
@@ -66,7 +68,8 @@ class DjangoMiddleware:
                 await in_thread_of_request(self._tie_to_this_thread)(response)
         except (Exception, asyncio.CancelledError):
             # After a disconnect, a plain view goes on running in that thread. So the release queues behind the view.
-            await in_thread_of_request(response.end)()
+            # Daphne and gunicorn cancel a slow request again, which would take the release out of that queue.
+            await asyncio.shield(in_thread_of_request(response.end)())
             raise
         finally:
             current_response.reset(token)
@@ -74,21 +77,36 @@ class DjangoMiddleware:
 
     def process_exception(self, request: Any, exception: Exception) -> Any:
         """Is Django's hook for the exceptions of a view."""
-        if not isinstance(exception, Refused):
-            return None
-        body, status, headers = answer_to(exception)
-        return import_module("django.http").HttpResponse(body, status=status, headers=headers)
+        return _answer_to(exception) if isinstance(exception, Refused) else None
 
     def _tie_to_this_thread(self, response: Response) -> None:
-        self._thread.response = response
+        if not hasattr(self._thread, "tie"):
+            self._thread.tie = _Tie()
+        self._thread.tie.response = response
 
     def _end_this_thread(self, **_: object) -> None:
-        if response := vars(self._thread).pop("response", None):
-            response.end()
+        vars(self._thread).pop("tie", None)
+
+
+class _Tie:
+    """Ends a response when its thread drops this object, which it does at the latest when it ends."""
+
+    response: Response
+
+    def __del__(self) -> None:
+        self.response.end()
+
+
+def _answer_to(refused: Refused, replaced: Iterable[Header] = ()) -> Any:
+    body, status, headers = answer_to(refused, replaced)
+    return import_module("django.http").HttpResponse(body, status=status, headers=headers)
 
 
 def _complete(request: Any, answer: Any, response: Response) -> Any:
     """Adds the headers to answer, which is Django's HttpResponse, and ties the permits to its body and its request."""
+    if response.refused and answer.status_code == 500:  # Django calls process_exception only for a view's errors.
+        failure, answer = answer, _answer_to(response.refused, answer.items())
+        answer.cookies = failure.cookies
     for name, value in response.begin(answer.headers):
         answer[name] = value
     if not response.holds_permits():
@@ -111,6 +129,8 @@ async def _hold_async_body(body: AsyncIterator[bytes], response: Response) -> As
     try:
         async for piece in body:
             response.check_leases()
+            response.may_settle_late = True  # Django does not close the body if the caller leaves now.
             yield piece
+            response.may_settle_late = False
     finally:
         response.end()

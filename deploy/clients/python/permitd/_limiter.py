@@ -1,25 +1,28 @@
 """A limit for each user of a web route. All times are in seconds.
 
 admit checks its arguments in the caller's thread. Everything else runs in the event loop of the client's channel:
-_decide asks for the user's semaphore, and leaves the headers and the permit with the current Response. A call that
-finds no server starts an outage. During an outage no request asks, and a probe looks for the server instead.
+_decide asks for the user's semaphore, and leaves the headers, the permit or the refusal with the current Response.
+A call that finds no server starts an outage. During an outage no request asks, and a probe looks for the server.
 """
 
 import asyncio
+import math
 import shlex
 import sys
-from collections.abc import Coroutine, Mapping
+from collections.abc import Awaitable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypedDict, TypeVar, cast
-from weakref import WeakKeyDictionary
+from typing import Any, Generic, Literal, TypedDict, TypeVar, cast
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from ._admission import REQUESTS, Admission, LeaseT, Permit, amount_of, ignore_settlement
 from ._channel import Channel, closed_error
 from ._client import AsyncClient, AsyncLease, Client, Lease, _wait
 from ._clock import Duration, now, seconds
 from ._log import warn
 from ._loop import background_loop, sleep
-from ._request import Asked, Problem, Request, ask_like
-from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, rate_limit_headers, whole_seconds
+from ._refill import refill_operators_rate
+from ._request import Asked, Balance, Problem, Request, ask_like, balances
+from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, response_headers
 from ._user_names import User, check_limiter_name, semaphore_of
 from ._watchdog import Call, Watchdog
 
@@ -31,6 +34,12 @@ else:
 # A caller can get its response and send the next request before the release has arrived. So with concurrency, a request
 # waits for CONCURRENCY_WAIT by default. A longer wait would let one user occupy all threads of a web server.
 CONCURRENCY_WAIT = 0.1
+# POLL_EVERY is how often a request looks for a change that another thread may make.
+POLL_EVERY = 0.02
+# If code of the handler can still run after a response was cut off, the release waits for settle up to SETTLE_WAIT.
+# With concurrency, that would lock the user out, so it waits only for SETTLE_WAIT_WITH_CONCURRENCY.
+SETTLE_WAIT = 30.0
+SETTLE_WAIT_WITH_CONCURRENCY = CONCURRENCY_WAIT / 2
 # RETRY_EVERY is the pause after a failed connection, and PROBE_EVERY the pause between probes during an outage.
 RETRY_EVERY = 0.1
 PROBE_EVERY = 0.25
@@ -38,33 +47,24 @@ PROBE_EVERY = 0.25
 LIMITERS_MAX = 1000
 
 NO_LIMIT = 'a limiter takes no limit: use rate="100/m" for requests over time, or concurrency=2 for requests at once'
+NO_BUDGET = "limits nothing, because it finds no budget and has no concurrency"
 NO_MIDDLEWARE = (
     "a limiter with concurrency holds its permit until the response has ended, but no response is in progress here: "
     f"call admit in a route, and add the middleware: {ADD_MIDDLEWARE}"
 )
 
-LeaseT = TypeVar("LeaseT", Lease, AsyncLease)
+T = TypeVar("T")
 
 
 class CallOptions(TypedDict, total=False):
     """The options that a single call of admit may override. They mean what they do in acquire."""
 
     rate: str
-    cost: dict[str, int]
+    cost: int | dict[str, int]
     attributes: dict[str, str]
     priority: int
     holder: str
     wait: Duration
-
-
-@dataclass
-class Admission(Generic[LeaseT]):
-    """The result of admit."""
-
-    headers: dict[str, str]
-    """RateLimit and RateLimit-Policy, if there is a rate. The middleware adds them to the response."""
-    lease: LeaseT | None = None
-    """The lease, if the limiter has concurrency and permitd is available. The middleware releases it."""
 
 
 @dataclass
@@ -75,9 +75,9 @@ class _SharedState:
     watchdogs: WeakKeyDictionary[Channel, Watchdog] = field(default_factory=WeakKeyDictionary)
     # probes has a task for each channel that is in an outage.
     probes: dict[Channel, asyncio.Task[None]] = field(default_factory=dict)
-    # local_permits has the running requests of a limiter with fail_open, by semaphore and slot. Threads take a slot
-    # with setdefault, because a lock could deadlock in a finalizer or a forked child.
-    local_permits: dict[tuple[str, int], object] = field(default_factory=dict)
+    # running has the running requests of a limiter with fail_open, by semaphore. Those requests keep their set alive.
+    # So a release never removes a set, which would need a lock, and a lock can deadlock a finalizer or a forked child.
+    running: WeakValueDictionary[str, set[object]] = field(default_factory=WeakValueDictionary)
     warned: set[str] = field(default_factory=set)
 
 
@@ -100,8 +100,30 @@ def _check_options(options: Mapping[str, object], taker: str, *further_names: st
     if unknown := options.keys() - CallOptions.__annotations__:
         names = ", ".join([*CallOptions.__annotations__, *further_names])
         raise TypeError(f"{taker} takes no {min(unknown)}, only {names}")
+    _check_rate(options)
+
+
+def _check_rate(options: Mapping[str, object]) -> None:
     if "rate" in options and not (isinstance(options["rate"], str) and options["rate"]):
         raise TypeError(f'rate must be a string such as "100/m", not {options["rate"]!r}')
+
+
+def _unavailable(retry_after_ms: int = 0) -> Refused:
+    return Refused(503, response_headers({}, retry_after_ms))
+
+
+def _is_number(cost: object) -> bool:
+    """Whether a cost is meant as a number, and not as a map. amount_of refuses what is neither."""
+    return cost is not None and not isinstance(cost, Mapping)
+
+
+def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"]) -> Asked:
+    """Prepares a peek or a refill with the rate and the attributes of a call."""
+    asked = ask_like(model, semaphore, wait=0)
+    asked.type = "consume"
+    asked.call = ""
+    asked.message = {name: value for name, value in asked.message.items() if name not in ("cost", "key")} | {flag: True}
+    return asked
 
 
 class _BaseLimiter(Generic[LeaseT]):
@@ -130,7 +152,7 @@ class _BaseLimiter(Generic[LeaseT]):
         fail_open          Whether requests pass instead of getting 503. A failed connection is then not retried. The
                            rate is not enforced in an outage, and each process enforces the concurrency by itself.
 
-        cost, attributes, priority and holder mean what they do in acquire.
+        cost, attributes, priority and holder mean what they do in acquire. A number is the cost in requests.
 
         Raises TypeError or ValueError for an invalid option, and if the client has a limiter of this name with other
         options. It does not connect."""
@@ -154,45 +176,151 @@ class _BaseLimiter(Generic[LeaseT]):
         wait = seconds(options.get("wait", CONCURRENCY_WAIT if concurrency else 0))
         self._options: dict[str, Any] = {**options, "wait": wait}
         if concurrency:
-            self._options |= {"limit": concurrency, "per_user": True}
+            self._options["limit"] = concurrency
         # _model is never sent. Calls without overrides copy it, so that its options are checked only once.
-        self._model = self._ask(self._options)
+        self._model = self._ask(self._options, takes_lease=bool(concurrency))
         self._state = _shared_state(client, name, (self._options, fail_open, self._unavailable_after))
 
-    def _prepare(self, user: User, overrides: CallOptions) -> tuple[Asked, Response]:
-        """Returns the call for a request, and the request's response. Raises for a mistake, also during an outage."""
+    def _prepare(self, user: User, overrides: CallOptions) -> tuple[Asked | None, Response]:
+        """Returns the call for a request, or None for a free preflight, and the request's response.
+
+        Raises for a mistake, also during an outage."""
+        response = current_response.get()
+        is_in_route = response is not None and not response.has_ended
         model = self._model
         if overrides:
             _check_options(overrides, "admit")
-            model = self._ask({**self._options, **overrides})
+            may_settle = is_in_route and _is_number(overrides.get("cost"))  # Only a lease can be settled.
+            model = self._ask({**self._options, **overrides}, takes_lease=may_settle or bool(self._concurrency))
         if self._client._closed:
             raise closed_error()
+        if response and response.is_free_preflight and response.is_free_preflight():  # A preflight has no user.
+            return None, response
         asked = ask_like(model, semaphore_of(self._name, user), model.wait)
-        response = current_response.get()
-        if response is None or response.has_ended:
-            if self._concurrency:
-                raise RuntimeError(NO_MIDDLEWARE)
-            response = Response()
-        return asked, response
+        if response and is_in_route:
+            return asked, response
+        if self._concurrency:
+            raise RuntimeError(NO_MIDDLEWARE)
+        return asked, Response()
 
-    def _ask(self, options: Mapping[str, object]) -> Asked:
+    def _prepare_reading(self, user: User, rate: str | None, flag: Literal["peek", "refill"]) -> tuple[Asked, Response]:
+        """Is _prepare for balances and reset."""
+        options = self._options if rate is None else {**self._options, "rate": rate}
+        _check_rate(options)
+        asked = _reading_like(self._ask(options, takes_lease=False), semaphore_of(self._name, user), flag)
+        return asked, current_response.get() or Response()
+
+    def _ask(self, options: Mapping[str, object], *, takes_lease: bool) -> Asked:
         """Raises TypeError or ValueError for an option that cannot be sent."""
-        return self._client._ask("acquire" if self._concurrency else "consume", self._name, cast(Request, options))
+        request = {**options, "per_user": True} if takes_lease else dict(options)
+        if _is_number(request.get("cost")):
+            request["cost"] = {REQUESTS: amount_of("cost", request["cost"])}
+        return self._client._ask("acquire" if takes_lease else "consume", self._name, cast(Request, request))
 
-    async def _decide(self, asked: Asked, response: Response) -> Admission[LeaseT]:
+    async def _decide(self, asked: Asked | None, response: Response, overrides: CallOptions) -> Admission[LeaseT]:
+        if not asked:
+            return Admission({}, None, ignore_settlement)
         channel = self._client._channel(asyncio.get_running_loop())
+        if asked.type == "acquire" or response.permits:
+            is_estimate = _is_number(overrides.get("cost"))
+            admission = await self._decide_with_permits(channel, asked, response, is_estimate)
+        else:
+            admission = self._accept_consume(await self._ask_server(channel, asked, response))
+        response.headers.update(admission.headers)
+        return admission
+
+    async def _decide_with_permits(
+        self, channel: Channel, asked: Asked, response: Response, is_estimate: bool
+    ) -> Admission[LeaseT]:
+        """Decides a call that takes a permit, or whose request may hold the semaphore's permit already."""
+        key = channel.scope, asked.semaphore
+        permit: Permit[LeaseT] = Permit()
+        while (held := response.permits.setdefault(key, permit)) is not permit:
+            if held.is_released():
+                response.permits.pop(key, None)
+            elif held.is_granted:
+                return await self._admit_again(channel, asked, response, held, is_estimate)
+            else:  # Another task of this request is asking for the permit.
+                await sleep(POLL_EVERY)
+        try:
+            granted = await self._ask_server(channel, asked, response)
+            if asked.type == "consume":
+                return self._accept_consume(granted)
+            if granted:
+                admission = self._accept_lease(channel, granted, response, permit, is_estimate)
+            else:
+                admission = await self._decide_locally(asked.semaphore, response)
+            permit.is_granted = True
+            return admission
+        finally:
+            if not permit.is_granted:
+                response.permits.pop(key, None)
+
+    async def _admit_again(
+        self, channel: Channel, asked: Asked, response: Response, held: Permit[LeaseT], is_estimate: bool
+    ) -> Admission[LeaseT]:
+        """Decides a call of a request that holds the permit. It never waits in the user's queue."""
+        if not held.lease:
+            return Admission({}, None, ignore_settlement)
+        answer = held.lease._asked.grant
+        try:
+            if answer.get("budgets"):
+                peeked = await self._ask_server(channel, _reading_like(asked, asked.semaphore, "peek"), response)
+                answer = peeked.grant if peeked else {}
+        except Problem as problem:
+            if problem.kind != "upgrade_required":  # For a server without peek, the balances of the grant must do.
+                raise
+        try:
+            return held.admit_again(answer, asked.message.get("cost") or {}, is_estimate=is_estimate)
+        except Refused as refused:
+            response.refuse(refused)
+            raise
+
+    async def _balances(self, asked: Asked, response: Response) -> dict[str, Balance]:
+        peeked = await self._ask_server(self._client._channel(asyncio.get_running_loop()), asked, response)
+        return balances(peeked.grant) if peeked else {}
+
+    async def _reset_own_rate(self, asked: Asked, response: Response) -> bool | None:
+        """Returns the result of reset, or None if the limiter's own rate is not the one in force."""
+        if "rate" not in asked.message:  # Only an operator's rate can apply. The peek notices an outage.
+            asked.message["peek"] = asked.message.pop("refill")
+        try:
+            answered = await self._ask_server(self._client._channel(asyncio.get_running_loop()), asked, response)
+        except Problem as problem:
+            if problem.kind in ("limit_mismatch", "upgrade_required"):
+                return None
+            raise
+        if not answered:
+            return False
+        return True if "refill" in asked.message else None
+
+    def _reset_operators_rate(self, semaphore: str, response: Response) -> bool:
+        """Returns the result of reset. It blocks."""
+        try:
+            refill_operators_rate(self._client._servers.in_effect(), semaphore, self._unavailable_after)
+        except Problem as problem:
+            self._warn_once("reset", f"cannot reset a user's rate, so the balance stands: {problem}")
+            return False
+        except ConnectionError as error:
+            if self._fail_open:
+                return False
+            raise response.refuse(_unavailable()) from error
+        return True
+
+    async def _ask_server(self, channel: Channel, asked: Asked, response: Response) -> Asked | None:
+        """Returns the attempt that was granted, or None if the limiter fails open. Raises Refused."""
         if channel not in self._state.probes:
             try:
-                granted = await self._await_grant(channel, asked, response)
+                return await self._await_grant(channel, asked, response)
             except ConnectionError as error:
                 self._begin_outage(channel, error)
             except Problem as problem:
                 if refused := self._refusal_for(problem):
-                    raise refused from problem
+                    raise response.refuse(refused) from problem
                 raise  # A mistake in the configuration must not look like a limit, nor lift one.
-            else:
-                return self._accept(channel, granted, response)
-        return await self._decide_locally(asked.semaphore, response)
+        if not self._fail_open:
+            raise response.refuse(_unavailable())
+        return None
 
     async def _await_grant(self, channel: Channel, asked: Asked, response: Response) -> Asked:
         """Returns the attempt that was granted. It asks again after a failed connection, and with another limit."""
@@ -223,34 +351,42 @@ class _BaseLimiter(Generic[LeaseT]):
 
     def _refusal_for(self, problem: Problem) -> Refused | None:
         """Returns None if the problem is a mistake of the program or of its configuration."""
-        if problem.kind == "denied_by_policy":
+        if problem.kind in ("denied_by_policy", "cost_exceeds_burst", "weight_exceeds_limit"):  # Waiting cannot help.
             return Refused(problem.status)
         if problem.kind != "no_permit" and problem.status not in (429, 503):
             return None
         if problem.kind == "too_many_semaphores":
             self._warn_once("no room", f"refuses new users, and needs a template for '{self._name}/*': {problem}")
-        headers = {"Retry-After": str(max(1, whole_seconds(problem.fields.get("retry_after_ms", 0))))}
+        retry_after_ms = problem.fields.get("retry_after_ms", 0)
         if problem.status == 503 or problem.fields.get("cause") == "recovering":  # The user has not called too often.
-            return Refused(503, headers)
-        return Refused(429, rate_limit_headers(problem.fields) | headers)
+            return _unavailable(retry_after_ms)
+        return Refused(429, response_headers(problem.fields, retry_after_ms))
 
-    def _accept(self, channel: Channel, asked: Asked, response: Response) -> Admission[LeaseT]:
-        """Leaves the headers and the permit of a grant with the response."""
-        lease = None
+    def _accept_consume(self, granted: Asked | None) -> Admission[LeaseT]:
+        if not granted:
+            return Admission({})
+        if not granted.grant.get("budgets"):
+            self._warn_once("no limit", NO_BUDGET)
+        return Admission(response_headers(granted.grant))
+
+    def _accept_lease(
+        self, channel: Channel, granted: Asked, response: Response, permit: Permit[LeaseT], is_estimate: bool
+    ) -> Admission[LeaseT]:
+        """Leaves the lease of a grant with the response."""
+        lease = self._lease_type(channel, granted)
+        admission = permit.admit_first(lease, response_headers(granted.grant), is_estimate=is_estimate)
+        settle_wait = SETTLE_WAIT_WITH_CONCURRENCY if self._concurrency else SETTLE_WAIT
+        response.at_end(lambda: permit.release(settle_wait if response.may_settle_late else 0))
         if self._concurrency:
-            if self._fail_open:  # Otherwise an outage would double the user's concurrency.
-                self._take_local_permit(asked.semaphore, response)
-            response.at_end(lambda: channel.release_soon(asked))
-            lease = self._lease_type(channel, asked)
             response.leases.append(lease)
-            if max(lease.slots, default=0) >= asked.message["limit"] and not lease.over_limit:
+            if self._fail_open:  # Otherwise an outage would double the user's concurrency.
+                self._count_as_running(granted.semaphore, response, limit=math.inf)
+            if max(lease.slots, default=0) >= granted.message["limit"] and not lease.over_limit:
                 overridden = "but a template or a declaration overrides it with a higher limit"
                 self._warn_once("raised", f"has concurrency={self._concurrency}, {overridden}")
-        elif not asked.grant.get("budgets"):
-            self._warn_once("no limit", "limits nothing, because it finds no budget and has no concurrency")
-        headers = rate_limit_headers(asked.grant)
-        response.headers.update(headers)
-        return Admission(headers, lease)
+        elif not granted.grant.get("budgets"):
+            self._warn_once("no limit", NO_BUDGET)
+        return admission
 
     def _begin_outage(self, channel: Channel, error: ConnectionError) -> None:
         probes = self._state.probes
@@ -279,23 +415,23 @@ class _BaseLimiter(Generic[LeaseT]):
         warn("permitd is available again for the limiter %s", self._name)
 
     async def _decide_locally(self, semaphore: str, response: Response) -> Admission[LeaseT]:
-        if not self._fail_open:
-            raise Refused(503, {"Retry-After": "1"})
+        """Enforces the concurrency in this process, during an outage with fail_open."""
         deadline = now() + CONCURRENCY_WAIT
-        while self._concurrency and not self._take_local_permit(semaphore, response):
+        while self._concurrency and not self._count_as_running(semaphore, response, limit=self._concurrency):
             if now() >= deadline:
-                raise Refused(429, {"Retry-After": "1"})
-            await sleep(CONCURRENCY_WAIT / 5)
-        return Admission({})
+                raise response.refuse(Refused(429, response_headers({}, retry_after_ms=0)))
+            await sleep(POLL_EVERY)
+        return Admission({}, None, ignore_settlement)
 
-    def _take_local_permit(self, semaphore: str, response: Response) -> bool:
-        """Counts a request against its user's concurrency in this process. Returns whether there was room."""
-        permits, claim = self._state.local_permits, object()
-        slots = ((semaphore, number) for number in range(self._concurrency))
-        slot = next((slot for slot in slots if permits.setdefault(slot, claim) is claim), None)
-        if slot:
-            response.at_end(lambda: permits.pop(slot))
-        return slot is not None
+    def _count_as_running(self, semaphore: str, response: Response, limit: float) -> bool:
+        """Counts a request among its user's in this process until the response ends. Returns whether there was room."""
+        running, request = self._state.running.setdefault(semaphore, set()), object()
+        running.add(request)  # Adding before counting keeps two threads from taking the last place together.
+        if len(running) > limit:
+            running.remove(request)
+            return False
+        response.at_end(lambda: running.remove(request))
+        return True
 
     def _warn_of_old_concurrency(self, existing: int) -> None:
         command = ["permitd", "template", "put", f"{self._name}/*", str(self._concurrency)]
@@ -333,12 +469,29 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
 
         async def admit() -> Admission[AsyncLease]:
             response.unawaited -= 1
-            decision = self._decide(asked, response)
-            if response.is_wsgi:  # This event loop ends with the view, but a permit or an outage lasts longer.
-                return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(decision, background_loop()))
-            return await decision
+            return await _in_lasting_loop(self._decide(asked, response, options), response)
 
         return admit()
+
+    async def balances(self, user: User, *, rate: str | None = None) -> dict[str, Balance]:
+        """Is Limiter.balances for asyncio."""
+        asked, response = self._prepare_reading(user, rate, "peek")
+        return await _in_lasting_loop(self._balances(asked, response), response)
+
+    async def reset(self, user: User, *, rate: str | None = None) -> bool:
+        """Is Limiter.reset for asyncio."""
+        asked, response = self._prepare_reading(user, rate, "refill")
+        result = await _in_lasting_loop(self._reset_own_rate(asked, response), response)
+        if result is None:
+            return await asyncio.to_thread(self._reset_operators_rate, asked.semaphore, response)
+        return result
+
+
+def _in_lasting_loop(work: Coroutine[Any, Any, T], response: Response) -> Awaitable[T]:
+    """Under WSGI, the event loop of an async view ends with the view, but a permit or an outage lasts longer."""
+    if response.is_wsgi:
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, background_loop()))
+    return work
 
 
 class Limiter(_BaseLimiter[Lease]):
@@ -361,16 +514,38 @@ class Limiter(_BaseLimiter[Lease]):
         user is a nonempty string, a number or a UUID. All IPv6 addresses of one /64 are one user. The options rate,
         cost, attributes, priority, holder and wait override the limiter's. A rate replaces the user's earlier one.
 
-        The result has the attributes headers and lease. lease is None without concurrency, and during an outage. The
-        middleware releases the lease. If the lease is lost, the response is cut off before its next piece.
+        A number as the cost is an estimate, which the result's method settle corrects. The result also has the
+        attributes headers and lease. The middleware releases the lease. With concurrency, a lost lease cuts the
+        response off before its next piece. Each call pays, but a request takes only one permit for each user.
 
         Any other exception is a mistake, such as a missing user or a wrong token, and fail_open does not hide it."""
         asked, response = self._prepare(user, options)
-        asked.note_blocked_caller()
-        admissions = []
+        if asked:
+            asked.note_blocked_caller()
+        return _result_of(self._decide(asked, response, options))
 
-        async def admit() -> None:
-            admissions.append(await self._decide(asked, response))
+    def balances(self, user: User, *, rate: str | None = None) -> dict[str, Balance]:
+        """Returns what the user has left, by budget, and charges nothing. rate is the user's plan, as in admit.
 
-        _wait(admit())
-        return admissions[0]
+        In an outage it raises Refused, or returns no budgets with fail_open."""
+        return _result_of(self._balances(*self._prepare_reading(user, rate, "peek")))
+
+    def reset(self, user: User, *, rate: str | None = None) -> bool:
+        """Gives the user the whole rate back, and returns whether it could. rate is the user's plan, as in admit.
+
+        It cannot if another caller's rate is in force, or if an operator's is and the token lacks the scope operate.
+        It logs that once. In an outage it raises Refused, or returns False with fail_open."""
+        asked, response = self._prepare_reading(user, rate, "refill")
+        result = _result_of(self._reset_own_rate(asked, response))
+        return self._reset_operators_rate(asked.semaphore, response) if result is None else result
+
+
+def _result_of(work: Coroutine[Any, Any, T]) -> T:
+    """Runs work in the background loop, and waits for its result."""
+    results = []
+
+    async def run() -> None:
+        results.append(await work)
+
+    _wait(run())
+    return results[0]

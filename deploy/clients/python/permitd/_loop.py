@@ -20,7 +20,7 @@ import selectors
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from types import BuiltinFunctionType
 from typing import Any
@@ -161,6 +161,23 @@ def background_loop() -> BackgroundLoop:
             if _loops.get(process) is not loop:
                 loop.call_soon_threadsafe(loop.stop)
     return _loops[process]
+
+
+def run_briefly(work: Callable[[], Coroutine[Any, Any, None]], timeout: float) -> None:
+    """Runs work in the background loop, and blocks the whole thread until it is done, or for timeout seconds."""
+    if not may_wait():
+        return
+    loop = background_loop()
+    running = _unpatched("_thread", "allocate_lock")()
+    running.acquire()
+
+    def begin() -> None:
+        task = loop.create_task(work())
+        task.add_done_callback(lambda _: running.release())
+        loop.call_later(timeout, task.cancel)
+
+    loop.call_soon_threadsafe(begin)
+    running.acquire(timeout=timeout)
 
 
 def call_later(delay: float, callback: Callable[..., None], *args: object) -> asyncio.Handle:

@@ -2,21 +2,29 @@
 
 A middleware runs before the application knows the route and the user, so it decides nothing. It only makes a Response
 the current one. The route calls admit, which leaves its headers and its permit there.
+
+A refusal is left there too, because many layers between the route and the middleware turn an unknown exception into a
+500. The middleware then sends the refusal instead.
 """
 
 import contextlib
 import json
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from http.client import responses
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from ._client import AsyncLease, Lease
 
+if TYPE_CHECKING:
+    from ._admission import Permit
+
 # INTEGER_MAX is the largest integer of a structured field (RFC 9651).
 INTEGER_MAX = 999_999_999_999_999
+# BODY_HEADERS describe the body of a response, so they go when a refusal replaces that body.
+BODY_HEADERS = ("content-type", "content-length", "content-encoding", "transfer-encoding", "etag")
 
 ADD_MIDDLEWARE = (
     "app.add_middleware(permitd.ASGIMiddleware) in FastAPI, permitd.init_flask(app) in Flask, "
@@ -24,13 +32,16 @@ ADD_MIDDLEWARE = (
 )
 UNAWAITED = "AsyncLimiter.admit was never awaited, so it limited nothing: await it, or use a Limiter in a plain def"
 
+Header = tuple[str, str]
+
 current_response: ContextVar["Response | None"] = ContextVar("permitd_response", default=None)
 
 
 class Refused(Exception):
     """Says that a limiter does not admit a request. The middleware answers it, so a route need not catch it.
 
-    status is 429, or 503 while permitd is unavailable, or the status with which a policy has denied the request.
+    status is 429, or 503 while permitd is unavailable, or 422 for a cost above the burst, or the status with which a
+    policy has denied the request.
     headers has Retry-After if waiting can help, and RateLimit and RateLimit-Policy if there is a rate."""
 
     def __init__(self, status: int, headers: dict[str, str] | None = None) -> None:
@@ -39,37 +50,55 @@ class Refused(Exception):
         self.headers = headers or {}
 
     def __str__(self) -> str:
-        return f"a limiter refused the request with {self.status}; the middleware sends that status: {ADD_MIDDLEWARE}"
+        advice = f"the middleware sends that status if it runs before the code that calls admit: {ADD_MIDDLEWARE}"
+        return f"a limiter refused the request with {self.status}; {advice}"
 
 
-def answer_to(refused: Refused) -> tuple[bytes, int, dict[str, str]]:
-    """Returns the body, the status and the headers of a refusal. The body is a problem of RFC 9457."""
+def stems_from_refusal(error: BaseException | None) -> bool:
+    """Whether error is a refusal, or has one as its cause, or is a task group's error that has only such errors."""
+    if members := getattr(error, "exceptions", None):
+        return isinstance(members, tuple) and all(map(stems_from_refusal, members))
+    return error is not None and (isinstance(error, Refused) or isinstance(error.__cause__, Refused))
+
+
+def answer_to(refused: Refused, replaced: Iterable[Header] = ()) -> tuple[bytes, int, list[Header]]:
+    """Returns the body, the status and the headers of a refusal. The body is a problem of RFC 9457.
+
+    replaced has the headers of a 500 that the refusal replaces. Most stay, since a browser needs those of CORS."""
     body = json.dumps({"title": responses.get(refused.status, "Refused"), "status": refused.status}).encode()
-    headers = {"Content-Type": "application/problem+json", "Content-Length": str(len(body))}
-    return body, refused.status, headers | refused.headers
+    headers = {"Content-Type": "application/problem+json", "Content-Length": str(len(body))} | refused.headers
+    outdated = {*BODY_HEADERS, *map(str.lower, headers)}
+    return body, refused.status, [*headers.items(), *(kept for kept in replaced if kept[0].lower() not in outdated)]
 
 
-def rate_limit_headers(answer: dict[str, Any]) -> dict[str, str]:
-    """Returns the headers for a message of the server, as the Go package ratelimit writes them.
+def enforced_budgets(answer: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the budgets in a message of the server, without those that only observe."""
+    return (answer["trial"].get("enforced") if "trial" in answer else answer.get("budgets")) or {}
 
-    They leave out the budgets that only observe, because callers would slow down for a limit that is not enforced."""
-    budgets = answer["trial"].get("enforced") if "trial" in answer else answer.get("budgets")
-    if not budgets:
-        return {}
+
+def response_headers(answer: Mapping[str, Any], retry_after_ms: int | None = None) -> dict[str, str]:
+    """Returns a limiter's headers for a message of the server, as the Go package ratelimit writes them.
+
+    retry_after_ms is None unless the request is refused and waiting can help. The headers leave out the budgets that
+    only observe, because callers would slow down for a limit that is not enforced."""
+    budgets = enforced_budgets(answer)
     policies, limits = [], []
     for name in sorted(budgets):
         budget, label = budgets[name], name if name.isascii() else quote(name)
         # The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
-        window = whole_seconds(budget["window_ms"])
+        window = _whole_seconds(budget["window_ms"])
         quota = min(budget["quota"] * window * 1000 // budget["window_ms"], INTEGER_MAX)
         policies.append(f'"{label}";q={quota};w={window}')
         left = min(max(0, budget["remaining"]), INTEGER_MAX)
-        refill = whole_seconds(budget.get("refill_ms", 0))
+        refill = _whole_seconds(budget.get("refill_ms", 0))
         limits.append(f'"{label}";a={left};r={left}' + (f";w={refill};t={refill}" if refill else ""))
-    return {"RateLimit-Policy": ", ".join(policies), "RateLimit": ", ".join(limits)}
+    headers = {"RateLimit-Policy": ", ".join(policies), "RateLimit": ", ".join(limits)} if budgets else {}
+    if retry_after_ms is not None:
+        headers["Retry-After"] = str(max(1, _whole_seconds(retry_after_ms)))
+    return headers
 
 
-def whole_seconds(milliseconds: int) -> int:
+def _whole_seconds(milliseconds: int) -> int:
     """Rounds up."""
     return (milliseconds + 999) // 1000
 
@@ -77,24 +106,49 @@ def whole_seconds(milliseconds: int) -> int:
 class Response:
     """One request, from the start of its handler to the end of its body. Any thread may call at_end and end."""
 
-    def __init__(self, *, is_wsgi: bool = False) -> None:
-        self.is_wsgi = is_wsgi
+    is_wsgi = False
+    # unawaited counts the calls of AsyncLimiter.admit whose coroutine has not started.
+    unawaited = 0
+    # unanswered counts the limiters' calls that await a server's answer.
+    unanswered = 0
+    # refused is the latest refusal of a limiter.
+    refused: Refused | None = None
+    # is_free_preflight returns whether the framework answers this CORS preflight without running a route.
+    is_free_preflight: Callable[[], bool] | None = None
+    # encloses_another says that the request has passed a second middleware, such as that of a mounted application.
+    encloses_another = False
+    has_begun = False
+    has_ended = False
+    # may_settle_late says that code of the handler can still run after the end. A generator's finally block does so
+    # if the caller leaves in the middle of the body.
+    may_settle_late = False
+
+    def __init__(self) -> None:
         self.headers: dict[str, str] = {}
+        # leases has the leases whose loss cuts the response off.
         self.leases: list[Lease | AsyncLease] = []
-        # unawaited counts the calls of AsyncLimiter.admit whose coroutine has not started.
-        self.unawaited = 0
-        self.has_begun = False
-        self.has_ended = False
+        # permits has what the request holds or awaits, by the channel's scope and the semaphore.
+        self.permits: dict[tuple[str, str], Permit[Any]] = {}
         self._releases: deque[Callable[[], object]] = deque()
+        # A response that has begun is an earlier request's, whose context the web server has kept with the connection.
+        outer = current_response.get()
+        if outer and not (outer.has_begun or outer.has_ended):
+            outer.encloses_another = True
+            self.permits = {key: permit for key, permit in outer.permits.copy().items() if permit.is_granted}
 
     def holds_permits(self) -> bool:
         return bool(self._releases)
+
+    def refuse(self, refused: Refused) -> Refused:
+        """Notes a refusal, and returns it for the caller to raise."""
+        self.refused = Refused(refused.status, refused.headers)  # The original's traceback will refer to this object.
+        return refused
 
     def has_caller_left(self) -> bool:
         """Whether the caller is known to have disconnected. A limiter asks repeatedly while the request waits."""
         return False
 
-    def begin(self, own_headers: Iterable[str]) -> list[tuple[str, str]]:
+    def begin(self, own_headers: Iterable[str]) -> list[Header]:
         """Returns the headers to add, given the names of the application's own. Raises if the limit has not held."""
         if self.unawaited:
             raise RuntimeError(UNAWAITED)

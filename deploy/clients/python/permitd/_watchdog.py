@@ -21,7 +21,7 @@ CHECKS_MIN = 8
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """One call of admit that awaits its answer."""
+    """One call of a limiter that awaits its answer."""
 
     channel: Channel
     # asked is the latest attempt.
@@ -45,11 +45,13 @@ class Watchdog:
     def watch(self, call: Call) -> None:
         """The caller must call forget when the call has ended."""
         self._calls.add(call)
+        call.response.unanswered += 1
         if not self._is_running:
             self._schedule()
 
     def forget(self, call: Call) -> None:
         self._calls.remove(call)
+        call.response.unanswered -= 1
 
     def is_overdue(self, call: Call) -> bool:
         return call.silence >= self._unavailable_after

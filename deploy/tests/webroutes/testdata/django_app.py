@@ -7,7 +7,7 @@ import orders
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, JsonResponse, StreamingHttpResponse
 from django.urls import path
 
 settings.configure(
@@ -20,10 +20,18 @@ settings.configure(
 
 def limited(request: HttpRequest) -> HttpResponseBase:
     order = json.loads(request.body)
-    orders.admit(order)
+    admission = orders.admit(order)
     if order["handler"] == "stream":
         return StreamingHttpResponse(orders.pieces(order))
-    return HttpResponse(orders.answer(order))
+    return HttpResponse(orders.answer(order, admission))
+
+
+def balances(request: HttpRequest) -> HttpResponse:
+    return JsonResponse(orders.balances(json.loads(request.body)))
+
+
+def reset(request: HttpRequest) -> HttpResponse:
+    return JsonResponse(orders.reset(json.loads(request.body)), safe=False)
 
 
 def close(request: HttpRequest) -> HttpResponse:
@@ -33,10 +41,18 @@ def close(request: HttpRequest) -> HttpResponse:
 
 async def limited_async(request: HttpRequest) -> HttpResponseBase:
     order = json.loads(request.body)
-    await orders.admit_async(order)
+    admission = await orders.admit_async(order)
     if order["handler"] == "stream":
         return StreamingHttpResponse(orders.pieces_async(order))
-    return HttpResponse(await orders.answer_async(order))
+    return HttpResponse(await orders.answer_async(order, admission))
+
+
+async def balances_async(request: HttpRequest) -> HttpResponse:
+    return JsonResponse(await orders.balances_async(json.loads(request.body)))
+
+
+async def reset_async(request: HttpRequest) -> HttpResponse:
+    return JsonResponse(await orders.reset_async(json.loads(request.body)), safe=False)
 
 
 async def close_async(request: HttpRequest) -> HttpResponse:
@@ -45,8 +61,9 @@ async def close_async(request: HttpRequest) -> HttpResponse:
 
 
 if "uvicorn" in sys.modules:
-    urlpatterns = [path("limited", limited_async), path("close", close_async)]
+    async_views = limited_async, balances_async, reset_async, close_async
+    urlpatterns = [path(view.__name__.removesuffix("_async"), view) for view in async_views]
     asgi = get_asgi_application()
 else:
-    urlpatterns = [path("limited", limited), path("close", close)]
+    urlpatterns = [path(view.__name__, view) for view in (limited, balances, reset, close)]
     wsgi = get_wsgi_application()

@@ -10,10 +10,20 @@ app.add_middleware(permitd.ASGIMiddleware)
 @app.post("/limited")
 async def limited(request: Request) -> Response:
     order = await request.json()
-    await orders.admit_async(order)
+    admission = await orders.admit_async(order)
     if order["handler"] == "stream":
         return StreamingResponse(orders.pieces_async(order))
-    return Response(await orders.answer_async(order))
+    return Response(await orders.answer_async(order, admission))
+
+
+@app.post("/balances")
+async def balances(request: Request) -> dict[str, int]:
+    return await orders.balances_async(await request.json())
+
+
+@app.post("/reset")
+async def reset(request: Request) -> bool:
+    return await orders.reset_async(await request.json())
 
 
 @app.post("/close")

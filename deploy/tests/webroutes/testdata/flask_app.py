@@ -1,6 +1,6 @@
 import orders
 import permitd
-from flask import Flask, Response, request
+from flask import Flask, Response, jsonify, request
 
 app = Flask(__name__)
 permitd.init_flask(app)
@@ -9,8 +9,18 @@ permitd.init_flask(app)
 @app.post("/limited")
 def limited() -> Response:
     order = request.get_json()
-    orders.admit(order)
-    return Response(orders.pieces(order) if order["handler"] == "stream" else orders.answer(order))
+    admission = orders.admit(order)
+    return Response(orders.pieces(order) if order["handler"] == "stream" else orders.answer(order, admission))
+
+
+@app.post("/balances")
+def balances() -> Response:
+    return jsonify(orders.balances(request.get_json()))
+
+
+@app.post("/reset")
+def reset() -> Response:
+    return jsonify(orders.reset(request.get_json()))
 
 
 @app.post("/close")

@@ -17,19 +17,52 @@ clients: dict[str, permitd.Client] = {}
 async_clients: dict[str, permitd.AsyncClient] = {}
 
 
-def admit(order: Order) -> None:
+def limiter(order: Order) -> permitd.Limiter:
     client = clients.setdefault(order["permitd"], permitd.Client(order["permitd"]))
+    return permitd.Limiter(client, order["limiter"], **order["options"])
+
+
+def async_limiter(order: Order) -> permitd.AsyncLimiter:
+    client = async_clients.setdefault(order["permitd"], permitd.AsyncClient(order["permitd"]))
+    return permitd.AsyncLimiter(client, order["limiter"], **order["options"])
+
+
+def admit(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         threading.Timer(BUSY_AFTER, block_process, [order]).start()
-    permitd.Limiter(client, order["limiter"], **order["options"]).admit(order["user"], **order.get("call", {}))
+    for item in [*order.get("earlier", ()), order]:
+        admission = limiter(order).admit(item["user"], **item.get("call", {}))
+    return admission
 
 
-async def admit_async(order: Order) -> None:
-    client = async_clients.setdefault(order["permitd"], permitd.AsyncClient(order["permitd"]))
+async def admit_async(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         asyncio.get_running_loop().call_later(BUSY_AFTER, block_process, order)
-    limiter = permitd.AsyncLimiter(client, order["limiter"], **order["options"])
-    await limiter.admit(order["user"], **order.get("call", {}))
+    for item in [*order.get("earlier", ()), order]:
+        admission = await async_limiter(order).admit(item["user"], **item.get("call", {}))
+    return admission
+
+
+def plan(order: Order) -> str | None:
+    return order.get("call", {}).get("rate")
+
+
+def balances(order: Order) -> dict[str, int]:
+    budgets = limiter(order).balances(order["user"], rate=plan(order))
+    return {name: budget.remaining for name, budget in budgets.items()}
+
+
+async def balances_async(order: Order) -> dict[str, int]:
+    budgets = await async_limiter(order).balances(order["user"], rate=plan(order))
+    return {name: budget.remaining for name, budget in budgets.items()}
+
+
+def reset(order: Order) -> bool:
+    return limiter(order).reset(order["user"], rate=plan(order))
+
+
+async def reset_async(order: Order) -> bool:
+    return await async_limiter(order).reset(order["user"], rate=plan(order))
 
 
 def block_process(order: Order) -> None:
@@ -48,17 +81,23 @@ async def close_async(order: Order) -> None:
         await client.close()
 
 
-def answer(order: Order) -> str:
+def answer(order: Order, admission: permitd.Admission[Any]) -> str:
     """Runs any handler but stream."""
     if order["handler"] == "hold":
         list(pieces(order))
-    return checked(order["handler"], "ok")
+    return finish(order, admission)
 
 
-async def answer_async(order: Order) -> str:
+async def answer_async(order: Order, admission: permitd.Admission[Any]) -> str:
     if order["handler"] == "hold":
         async for _ in pieces_async(order):
             pass
+    return finish(order, admission)
+
+
+def finish(order: Order, admission: permitd.Admission[Any]) -> str:
+    if "settle" in order:
+        admission.settle(order["settle"])
     return checked(order["handler"], "ok")
 
 
