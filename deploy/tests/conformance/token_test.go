@@ -103,7 +103,7 @@ func followTokenFile(t *testing.T, begin starter) {
 		content []byte
 	}{
 		{"second", inUTF16(binary.LittleEndian, "\ufeffsecond\r\n")},
-		{"third", inUTF16(binary.BigEndian, "third")},
+		{"third", inUTF16(binary.BigEndian, "\ufeffthird")},
 		{"fürth", []byte("\n\u00a0fürth \n\n")},
 	} {
 		before := s.waiter()

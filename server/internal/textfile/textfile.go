@@ -3,53 +3,34 @@
 package textfile
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	encodings "golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// Decode decodes a file in UTF-8 or UTF-16, with or without a byte order mark. Other encodings are refused with the
-// line, not guessed.
+// Decode decodes a file in UTF-8, or in UTF-16 with a byte order mark. Other encodings are refused with the line, not
+// guessed.
 func Decode(file []byte) (string, error) {
-	text := string(file)
-	if order := utf16Order(file); order != nil {
-		units := make([]uint16, len(file)/2)
-		for i := range units {
-			units[i] = order.Uint16(file[2*i:])
-		}
-		runes := utf16.Decode(units)
-		if len(file)%2 != 0 || !slices.Equal(utf16.Encode(runes), units) {
-			return "", errors.New("invalid UTF-16: save the file as UTF-8")
-		}
-		text = string(runes)
+	decoded, _, err := transform.Bytes(encodings.BOMOverride(transform.Nop), file)
+	if err != nil {
+		return "", err
 	}
+	text := string(decoded)
+	isUTF8 := utf8.Valid(file)
 	number := 0
 	for line := range strings.Lines(text) {
 		number++
-		if !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
+		// RuneError also stands for invalid UTF-8, and for what the decoder has found damaged in UTF-16.
+		if strings.ContainsRune(line, 0) || !isUTF8 && strings.ContainsRune(line, utf8.RuneError) {
 			return "", fmt.Errorf("line %d: invalid text: save the file as UTF-8", number)
 		}
 	}
 	return strings.TrimLeft(text, "\ufeff"), nil
-}
-
-// utf16Order recognizes UTF-16 by its byte order mark or by a first character in ASCII. It returns nil for other
-// encodings.
-func utf16Order(file []byte) binary.ByteOrder {
-	switch {
-	case len(file) < 2:
-	case bytes.HasPrefix(file, []byte{0xff, 0xfe}), file[1] == 0:
-		return binary.LittleEndian
-	case bytes.HasPrefix(file, []byte{0xfe, 0xff}), file[0] == 0:
-		return binary.BigEndian
-	}
-	return nil
 }
 
 // Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the

@@ -12,7 +12,6 @@ func TestATokenSurvivesEditorsAndShells(t *testing.T) {
 		"\ufeffab\r\n",                   // UTF-8 with a byte order mark
 		"\xff\xfea\x00b\x00\r\x00\n\x00", // UTF-16LE with a mark
 		"\xfe\xff\x00a\x00b",             // UTF-16BE with a mark
-		"a\x00b\x00",                     // UTF-16LE without a mark
 	} {
 		if token, err := Token([]byte(text)); token != "ab" || err != nil {
 			t.Errorf(`%q: got the token %q and the error %v, want "ab"`, text, token, err)
@@ -21,6 +20,7 @@ func TestATokenSurvivesEditorsAndShells(t *testing.T) {
 	for _, text := range []string{
 		"secret\nsecret",   // two lines
 		"secret\xe9",       // Latin-1
+		"a\x00b\x00",       // UTF-16 without a mark
 		"\xff\xfea",        // UTF-16 with an odd length
 		"\xff\xfe\x00\xd8", // half of a surrogate pair
 	} {
@@ -32,13 +32,13 @@ func TestATokenSurvivesEditorsAndShells(t *testing.T) {
 
 // Read checks that the first headSize bytes are text. Leading letters shift that border into the middle of an emoji.
 func TestALargeDocumentIsReadWholeWhereverItsHeadEnds(t *testing.T) {
-	for _, encoding := range []struct{ letter, emoji string }{
-		{"a", "😀"},                    // UTF-8
-		{"a\x00", "\x3d\xd8\x00\xde"}, // UTF-16LE
-		{"\x00a", "\xd8\x3d\xde\x00"}, // UTF-16BE
+	for _, encoding := range []struct{ mark, letter, emoji string }{
+		{"", "a", "😀"},                    // UTF-8
+		{"\xff\xfe", "a\x00", "\x3d\xd8\x00\xde"}, // UTF-16LE
+		{"\xfe\xff", "\x00a", "\xd8\x3d\xde\x00"}, // UTF-16BE
 	} {
 		for shift := range 4 {
-			want := strings.Repeat(encoding.letter, shift+1) + strings.Repeat(encoding.emoji, headSize/4)
+			want := encoding.mark + strings.Repeat(encoding.letter, shift+1) + strings.Repeat(encoding.emoji, headSize/4)
 			if got, err := Read(strings.NewReader(want), "file", DocumentMax); err != nil || string(got) != want {
 				t.Errorf("%q: got %d bytes and %v, want %d bytes", want[:12], len(got), err, len(want))
 			}

@@ -21,14 +21,8 @@ class Token:
 
 
 def _read(file: Path) -> str:
-    """Recognizes UTF-16 by its byte order mark or by a first character in ASCII, as the command line does."""
-    content = file.read_bytes()
-    encoding = "utf-8"
-    if content[:2] == b"\xff\xfe" or content[1:2] == b"\0":
-        encoding = "utf-16-le"
-    elif content[:2] == b"\xfe\xff" or content[:1] == b"\0":
-        encoding = "utf-16-be"
-    return _checked(content.decode(encoding, errors="replace").lstrip("\ufeff"))
+    """Deleting the NULs and the byte order mark also makes an ASCII token in UTF-16 readable."""
+    return _checked(re.sub("^(\ufeff|\ufffd{2})|\0", "", file.read_text("utf-8", errors="replace")))
 
 
 def _checked(token: str) -> str:

@@ -23,7 +23,7 @@ func savedForms(text string) map[string]string {
 		"CRLF":              strings.ReplaceAll(text, "\n", "\r\n"),
 		"CR":                strings.ReplaceAll(text, "\n", "\r"),
 		"UTF-16LE":          inUTF16(binary.LittleEndian, "\ufeff"+text),
-		"UTF-16BE":          inUTF16(binary.BigEndian, text),
+		"UTF-16BE":          inUTF16(binary.BigEndian, "\ufeff"+text),
 		"a document marker": "--- " + text,
 		"a YAML comment":    text + "\n# It's ours.",
 		"two documents":     text + "\n---\ntemplates: {}",

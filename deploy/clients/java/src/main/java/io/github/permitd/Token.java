@@ -1,7 +1,6 @@
 package io.github.permitd;
 
 import java.io.IOException;
-import java.nio.charset.Charset;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -51,16 +50,10 @@ final class Token {
         }
     }
 
-    /** Recognizes UTF-16 by its byte order mark or by a first character in ASCII, as the command line does. */
+    /** Deleting the NULs and the byte order mark also makes an ASCII token in UTF-16 readable. */
     private static String read(Path file) throws IOException {
-        byte[] bytes = Files.readAllBytes(file);
-        Charset charset = StandardCharsets.UTF_8;
-        if (bytes.length > 1 && (bytes[0] == (byte) 0xff || bytes[1] == 0)) {
-            charset = StandardCharsets.UTF_16LE;
-        } else if (bytes.length > 1 && (bytes[0] == (byte) 0xfe || bytes[0] == 0)) {
-            charset = StandardCharsets.UTF_16BE;
-        }
-        return checked(new String(bytes, charset));
+        String text = new String(Files.readAllBytes(file), StandardCharsets.UTF_8);
+        return checked(text.replaceAll("\\A\\uFFFD{2}|\\x00", ""));
     }
 
     private static String checked(String text) {
