@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine"
-	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
 const (
@@ -195,7 +194,7 @@ func (a *Authority) mayIssue(issuer, subject *Principal) error {
 // Sign returns a string that proves the principal to every server, without being stored. A string that was signed for
 // one purpose is not accepted for another.
 func (a *Authority) Sign(who *Principal, purpose string) (string, error) {
-	text, err := stablejson.Marshal(who)
+	text, err := json.Marshal(who)
 	if err != nil {
 		return "", err
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/server/internal/api"
-	"github.com/permitd/permitd/server/internal/stablejson"
 )
 
 // This file stores the audit log, which mainly has what operators did, such as a resize. Other events are only in
@@ -75,7 +74,7 @@ func (l *Log) save() {
 			count, _ := strconv.Atoi(read(auditCountKey)) // A missing count is 0.
 			for _, v := range batch {
 				// Strings and numbers cannot fail.
-				value, _ := stablejson.Marshal(auditRecord{Number: count, Event: v.Event})
+				value, _ := json.Marshal(auditRecord{Number: count, Event: v.Event})
 				key := engine.ActsPrefix + strconv.Itoa(count%EventsMax)
 				entries = append(entries, engine.Entry{Key: key, Value: string(value)})
 				count++
