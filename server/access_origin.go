@@ -13,10 +13,10 @@ import (
 
 	"github.com/labstack/echo/v4"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/clientaddr"
 	"github.com/permitd/permitd/server/internal/cluster"
-	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 // This file keeps other sites' web pages from using the server through a visitor's browser. It checks the Host header
@@ -139,7 +139,7 @@ func (s *Server) applyCORS(w http.ResponseWriter, r *http.Request) error {
 	}
 	s.log.Warn("refused a request of a web page from another origin; --allow-origin allows it",
 		"origin", origin, "host", r.Host)
-	advice := "--allow-origin " + cmdline.Quote(origin) + " allows it"
+	advice := "--allow-origin " + shellword.Quote(origin) + " allows it"
 	if err != nil {
 		advice = "--allow-origin cannot allow that origin, so serve the page over HTTP"
 	}

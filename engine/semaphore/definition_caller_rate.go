@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/budget"
-	"github.com/permitd/permitd/engine/internal/shellword"
+	"github.com/permitd/permitd/engine/shellword"
 )
 
 // A request may name a rate, as it may name a limit. But a different rate replaces the old one, because a program's old

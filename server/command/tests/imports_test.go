@@ -55,12 +55,12 @@ func TestImportsGoOneWay(t *testing.T) {
 	}
 	// The rules import nothing of permitd but their parts, and these parts never see the state or a request.
 	parts := []string{
-		"apierror", "budget", "codec", "definition", "observation", "overload", "shellword", "slots", "storage",
-		"tombstone",
+		"apierror", "budget", "codec", "definition", "observation", "overload", "slots", "storage", "tombstone",
 	}
 	for i, name := range parts {
 		parts[i] = own + "engine/internal/" + name
 	}
+	parts = append(parts, own+"engine/shellword")
 	for _, name := range append(parts, own+"engine/semaphore") {
 		for _, dep := range packages[name] {
 			if strings.HasPrefix(dep, own) && !slices.Contains(parts, dep) {

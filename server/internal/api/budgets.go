@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -94,7 +94,7 @@ func ReadRates(text string) (shortest *semaphore.Budget, longer []semaphore.Budg
 func readRate(text string) (*semaphore.Budget, error) {
 	if list := parse.SeveralRates(text); list != "" {
 		return nil, BadRequest("rate", "separate several rates with semicolons, as in %s; got %.64q",
-			cmdline.Quote(list), text)
+			shellword.Quote(list), text)
 	}
 	rate, option, hasOption := parse.CutOption(text)
 	burst, isBurst := strings.CutPrefix(strings.TrimSpace(option), "burst=")

@@ -5,6 +5,8 @@ package cmdline
 import (
 	"slices"
 	"strings"
+
+	"github.com/permitd/permitd/engine/shellword"
 )
 
 // Format writes a command line that can be pasted into a shell, whatever the arguments are.
@@ -14,7 +16,7 @@ func Format(verb string, args ...string) string {
 		words = append(words, "--")
 	}
 	for _, arg := range args {
-		words = append(words, Quote(arg))
+		words = append(words, shellword.Quote(arg))
 	}
 	return strings.Join(words, " ")
 }
@@ -31,27 +33,8 @@ func looksLikeFlag(arg string) bool { return strings.HasPrefix(arg, "-") }
 
 // NameOrPlaceholder returns name if a command can take it as it is, and otherwise NAME. It does not allocate.
 func NameOrPlaceholder(name string) string {
-	if isPlain(name) && !looksLikeFlag(name) {
+	if shellword.IsPlain(name) && !looksLikeFlag(name) {
 		return name
 	}
 	return "NAME"
-}
-
-// isPlain reports whether word needs no quoting. It runs for each refusal, so it avoids a regular expression.
-func isPlain(word string) bool {
-	return word != "" && !strings.ContainsFunc(word, func(c rune) bool {
-		alphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
-		return !alphanumeric && !strings.ContainsRune("_./:@+,-", c)
-	})
-}
-
-// escapes puts backslashes outside the quotes too, because fish reads them as escapes even between single quotes.
-var escapes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
-
-// Quote returns a word as POSIX shells and fish need it.
-func Quote(word string) string {
-	if isPlain(word) {
-		return word
-	}
-	return "'" + escapes.Replace(word) + "'"
 }

@@ -33,7 +33,7 @@ func TestATokenSurvivesEditorsAndShells(t *testing.T) {
 // Read checks that the first headSize bytes are text. Leading letters shift that border into the middle of an emoji.
 func TestALargeDocumentIsReadWholeWhereverItsHeadEnds(t *testing.T) {
 	for _, encoding := range []struct{ mark, letter, emoji string }{
-		{"", "a", "😀"},                    // UTF-8
+		{"", "a", "😀"},                            // UTF-8
 		{"\xff\xfe", "a\x00", "\x3d\xd8\x00\xde"}, // UTF-16LE
 		{"\xfe\xff", "\x00a", "\xd8\x3d\xde\x00"}, // UTF-16BE
 	} {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
@@ -57,8 +58,8 @@ func (r *reader) offerRefill(f *finding, budget, share string, own bool) {
 		return
 	case own:
 		budgets = f.sem.Definition.BudgetsOf(share)
-		verb += " --share " + cmdline.Quote(share)
-		topUp += " --share " + cmdline.Quote(share)
+		verb += " --share " + shellword.Quote(share)
+		topUp += " --share " + shellword.Quote(share)
 	case f.hasShareBudgets():
 		refill.Common = true
 		verb += " --common"

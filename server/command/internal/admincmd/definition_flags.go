@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -109,7 +109,7 @@ func (f definitionFields) entrySetter(field string, read func(string) (any, erro
 		}
 		if _, twice := entries[key]; twice && strings.Contains(text, "/") {
 			return fmt.Errorf("%s is set twice; set each name once, and for a second limit write %s",
-				key, cmdline.Quote(key+"2="+text+",counts="+key))
+				key, shellword.Quote(key+"2="+text+",counts="+key))
 		} else if twice {
 			return fmt.Errorf("%s is set twice; set each name once", key)
 		}
@@ -146,7 +146,7 @@ func (f definitionFields) setLimit(cmd *cobra.Command, args []string, relative b
 		f["limit"], err = parse.Int(given[0])
 		// In "--observe-only false", the word false is not the flag's value, and arrives here as LIMIT.
 		if _, boolErr := parse.Bool(given[0]); err != nil && boolErr == nil && f["observe_only"] != nil {
-			return fmt.Errorf("write --observe-only=%s, with an equals sign", cmdline.Quote(given[0]))
+			return fmt.Errorf("write --observe-only=%s, with an equals sign", shellword.Quote(given[0]))
 		}
 		if err != nil {
 			return fmt.Errorf("LIMIT %w", err)

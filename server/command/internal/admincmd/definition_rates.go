@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
@@ -50,7 +51,7 @@ func readRates(text string) (budgets []map[string]any, err error) {
 	for _, item := range items {
 		if parse.SeveralRates(item) != "" {
 			return nil, errors.New("separate several rates with semicolons; write --rate " +
-				cmdline.Quote(parse.SeveralRates(text)))
+				shellword.Quote(parse.SeveralRates(text)))
 		}
 		budget, err := readBudget(item)
 		if err != nil {

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/callopt"
-	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -98,7 +98,7 @@ func refuseSlotChanges(ctx context.Context, c *client.Client, name string, field
 		}
 	}
 	const text = "nothing was changed: --slots replaces all names, without + or -, so pass the whole list: --slots %s"
-	return cli.ExitWith(cli.ExitUsage, fmt.Errorf(text, cmdline.Quote(strings.Join(slots, ","))))
+	return cli.ExitWith(cli.ExitUsage, fmt.Errorf(text, shellword.Quote(strings.Join(slots, ","))))
 }
 
 // policyWarnings returns what --policy is about to do to the binding old of a semaphore or a template, besides naming

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/cmdline"
@@ -34,7 +35,7 @@ func NewResize() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if parse.IsRateList(args[1]) {
 				return fmt.Errorf("%s is a rate, and LIMIT counts the permits that are held at the same time; run `%s`",
-					args[1], cmdline.FormatWithFlags("edit", "--rate "+cmdline.Quote(args[1]), args[0]))
+					args[1], cmdline.FormatWithFlags("edit", "--rate "+shellword.Quote(args[1]), args[0]))
 			}
 			err := callPatch(r, cmd, args[0], fields(args))
 			if p, ok := errors.AsType[*client.Problem](err); ok && p.Field == "limit" && args[1] == "none" {

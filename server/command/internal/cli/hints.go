@@ -18,8 +18,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
 	"github.com/permitd/permitd/server/internal/phrase"
@@ -224,7 +224,7 @@ func likelyCost(ctx context.Context, c *client.Client, name string, args []strin
 func similarName(ctx context.Context, c *client.Client, name string) string {
 	// No list has the unused names of a template.
 	if s, err := c.Semaphore(ctx, strings.ToLower(name)); err == nil && s.Name != name {
-		return cmdline.Quote(s.Name)
+		return shellword.Quote(s.Name)
 	}
 	// A list or a number is no misspelling: db,cache does not mean db-cache, and 3 does not mean s3.
 	if _, err := strconv.Atoi(name); err == nil || listSeparator.MatchString(name) {
@@ -234,7 +234,7 @@ func similarName(ctx context.Context, c *client.Client, name string) string {
 	searched := 0
 	for s, err := range c.BriefSemaphores(ctx, "") {
 		if err == nil && s.Name != name && semaphore.Similar(bare(name), bare(s.Name)) {
-			return cmdline.Quote(s.Name)
+			return shellword.Quote(s.Name)
 		}
 		searched++
 		if searched == lint.SearchMax {

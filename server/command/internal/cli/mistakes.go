@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -63,7 +63,7 @@ func mistakeText(cmd *cobra.Command, args []string, err error) string {
 		text += overview(cmd)
 	}
 	if rate := misplacedRate(words[min(depth, len(words)):], err); rate != "" && cmd.Flag("rate") != nil {
-		text += fmt.Sprintf("\n%s is a rate, so write --rate %s", rate, cmdline.Quote(rate))
+		text += fmt.Sprintf("\n%s is a rate, so write --rate %s", rate, shellword.Quote(rate))
 	}
 	// In "delete policy gold", the second word is probably not the name of a semaphore.
 	if hint := pairHint(cmd, newGuess(words)); hint != "" && depth == 1 {
@@ -93,7 +93,7 @@ func advisedRate(args []string) string {
 		flag, prefix = "--budget ", name+"="
 		parts.Rate = value
 	}
-	return flag + cmdline.Quote(prefix+parts.Join())
+	return flag + shellword.Quote(prefix+parts.Join())
 }
 
 // misplacedRate returns a rate that stands in the place of a number or of a further name, as in "create mail 2/s",

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -54,16 +54,16 @@ func checkWant(cmd *cobra.Command, args []string, i int) error {
 	all := permitsOf(args, name)
 	losesPermits := len(all) > 1 && slices.ContainsFunc(all, func(n string) bool { return n != "" && n != "1" })
 
-	literal := "\nif that is the name of a semaphore, write " + cmdline.Quote(arg) + "=1"
+	literal := "\nif that is the name of a semaphore, write " + shellword.Quote(arg) + "=1"
 	switch {
 	case losesPermits && !consumes:
 		return namedTwice(args, name)
 	case isAmount && consumes:
 		return fmt.Errorf("an amount needs --cost: did you mean %s --cost BUDGET=%s?%s",
-			cmdline.Quote(previous), arg, literal)
+			shellword.Quote(previous), arg, literal)
 	case isAmount:
 		return fmt.Errorf("permits follow their name after =: did you mean %s=%s?%s",
-			cmdline.Quote(previous), arg, literal)
+			shellword.Quote(previous), arg, literal)
 	case isSwitchValue && len(switchesWith(cmd, arg)) > 0:
 		return fmt.Errorf("a switch takes its value after =: did you mean %s?%s",
 			strings.Join(switchesWith(cmd, arg), " or "), literal)
@@ -100,7 +100,7 @@ func namedTwice(args []string, name string) error {
 		n, _ := parse.Int(permits) // A missing number means 1.
 		sum += max(n, 1)
 	}
-	return fmt.Errorf("%s is named twice, and its permits do not add up; write %s=%d", name, cmdline.Quote(name), sum)
+	return fmt.Errorf("%s is named twice, and its permits do not add up; write %s=%d", name, shellword.Quote(name), sum)
 }
 
 func isNumber(text string) bool {
@@ -123,9 +123,9 @@ func withSpaces(list string) string {
 	var words []string
 	for item := range strings.SplitSeq(list, ",") {
 		if name, permits := splitWant(strings.TrimSpace(item)); isNumber(permits) {
-			words = append(words, cmdline.Quote(name)+"="+permits)
+			words = append(words, shellword.Quote(name)+"="+permits)
 		} else if name != "" {
-			words = append(words, cmdline.Quote(strings.TrimSpace(item)))
+			words = append(words, shellword.Quote(strings.TrimSpace(item)))
 		}
 	}
 	return strings.Join(words, " ")

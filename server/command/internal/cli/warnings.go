@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/permitd/permitd/server/internal/cmdline"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/internal/lint"
 	"github.com/permitd/permitd/server/internal/parse"
 )
@@ -137,7 +137,7 @@ func warnOfReplacedRates(cmd *cobra.Command, flag *singleValue) {
 	for _, text := range flag.given {
 		for _, rate := range parse.RateItems(text) {
 			if parse.PeriodOf(rate) > 0 && !slices.Contains(inForce, rate) {
-				Warn(cmd, "--rate %s is ignored: only the last rate of each period counts", cmdline.Quote(rate))
+				Warn(cmd, "--rate %s is ignored: only the last rate of each period counts", shellword.Quote(rate))
 			}
 		}
 	}
@@ -173,5 +173,5 @@ func PermissionWarning(path string) string {
 	if info, err := os.Stat(path); err != nil || info.Mode()&0o004 == 0 || runtime.GOOS == "windows" {
 		return ""
 	}
-	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %s", path, cmdline.Quote(path))
+	return fmt.Sprintf("everyone on this machine can read %s: chmod o-r %s", path, shellword.Quote(path))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/permitd/permitd/engine/semaphore"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
@@ -110,7 +111,7 @@ func printComparisons(out io.Writer, comparisons []client.Comparison) {
 			cli.PrintWrapped(out, parse.Printable(fmt.Sprintf(
 				"permitd: the later steps (%s) were not asked about the shadow's answers, and may change or refuse them. "+
 					"For a file that enforces the change, `permitd policy eval --definitions FILE --semaphore %s` "+
-					"shows the result", strings.Join(c.LaterSteps, ", "), cmdline.Quote(c.Semaphore))))
+					"shows the result", strings.Join(c.LaterSteps, ", "), shellword.Quote(c.Semaphore))))
 		}
 	}
 }

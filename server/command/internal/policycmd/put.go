@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/admincmd"
@@ -145,7 +146,7 @@ func warnIfNoDecisionChanges(cmd *cobra.Command, p *client.Policy, previous, act
 	case pinned != "":
 		flags := fmt.Sprintf("--version %.12s --keep-settings", active)
 		cli.Warn(cmd, "this changes no decision, because activating never moves a pin. To move that of %s, run `%s`",
-			cmdline.Quote(pinned), cmdline.FormatWithFlags("policy bind", flags, pinned, p.Name))
+			shellword.Quote(pinned), cmdline.FormatWithFlags("policy bind", flags, pinned, p.Name))
 	case anyEnforced:
 		cli.Warn(cmd, "this changes no decision, because version %.12s decides already. "+
 			"`%s` lists the others", active, cmdline.Format("policy versions", p.Name))

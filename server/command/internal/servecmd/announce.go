@@ -15,9 +15,9 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/cmdline"
 )
 
 const (
@@ -98,7 +98,7 @@ func (s *serveOptions) announce(stdout io.Writer, at net.Addr) (tryIt string) {
 	}
 	url := fmt.Sprintf("%s://%s", scheme, localAddress(at))
 	if url != "http://"+cli.ListenDefault {
-		flags += " --url " + cmdline.Quote(url)
+		flags += " --url " + shellword.Quote(url)
 	}
 	if s.isInteractive(stdout) {
 		fmt.Fprintf(stdout, "permitd %s on %s://%s, %s\n", s.version, scheme, at, access)
@@ -120,7 +120,7 @@ func programName() string {
 	if _, err := exec.LookPath("permitd"); err == nil || filepath.Base(path) != "permitd" {
 		return "permitd"
 	}
-	return cmdline.Quote(path)
+	return shellword.Quote(path)
 }
 
 // localAddress is an address at which programs on this machine reach a listener.

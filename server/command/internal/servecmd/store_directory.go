@@ -9,8 +9,8 @@ import (
 	"regexp"
 
 	"github.com/permitd/permitd/engine/localnode"
+	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/cmdline"
 	"github.com/permitd/permitd/server/internal/format1"
 )
 
@@ -83,7 +83,7 @@ func (c storeCheck) checkAgainst(setting, dir, otherDir string) error {
 	if absolute, err := filepath.Abs(otherDir); err == nil { // A service's log does not show its working directory.
 		otherDir = absolute
 	}
-	setting += cmdline.Quote(otherDir)
+	setting += shellword.Quote(otherDir)
 	if !hasStore(dir) {
 		return cli.Misconfigured("%s has no store, but %s has one: use it with %s, "+
 			"or name another directory for a new store, which has separate limits. "+
