@@ -109,15 +109,8 @@ func (b *bench) startTLSServer(env string, users ...string) *process {
 
 // peakMebibytes returns the peak resident memory of p, minus its currently mapped files, which the kernel can evict.
 func (b *bench) peakMebibytes(p *process) float64 {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Process.Pid))
-	b.check(err)
-	kilobytes := func(label string) (n float64) {
-		_, rest, _ := strings.Cut(string(text), label)
-		_, err := fmt.Sscan(rest, &n)
-		b.check(err)
-		return n
-	}
-	return (kilobytes("VmHWM:") - kilobytes("RssFile:")) / 1024
+	status := b.statusOf(p.Process.Pid)
+	return float64(status.VmHWM-status.RssFile) / (1 << 20)
 }
 
 func (f *flood) countIfAdmitted(err error) {

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -107,27 +109,23 @@ func (p *process) end(with syscall.Signal) {
 }
 
 // resident is the memory of a process in bytes, as Linux counts it.
-func (b *bench) resident(p *process) int {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", p.Process.Pid))
+func (b *bench) resident(p *process) int { return int(b.statusOf(p.Process.Pid).VmRSS) }
+
+func (b *bench) statusOf(pid int) procfs.ProcStatus {
+	proc, err := procfs.NewProc(pid)
 	b.check(err)
-	var size, resident int
-	_, err = fmt.Sscan(string(text), &size, &resident)
+	status, err := proc.NewStatus()
 	b.check(err)
-	return resident * os.Getpagesize()
+	return status
 }
 
 // cpu is the time that a process has run, in user and kernel mode.
 func (b *bench) cpu(pid int) time.Duration {
-	// tick is the unit of the times in /proc, 1/USER_HZ.
-	const tick = 10 * time.Millisecond
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	proc, err := procfs.NewProc(pid)
 	b.check(err)
-	_, afterName, _ := strings.Cut(string(text), ") ")
-	var user, system time.Duration
-	utimeAndStime := strings.Fields(afterName)[11:13] // These are the fields 14 and 15 in proc(5).
-	_, err = fmt.Sscan(strings.Join(utimeAndStime, " "), &user, &system)
+	stat, err := proc.Stat()
 	b.check(err)
-	return (user + system) * tick
+	return time.Duration(stat.CPUTime() * float64(time.Second))
 }
 
 func (b *bench) client(url string) *client.Client { return b.clientOf(&process{url: url}, "") }

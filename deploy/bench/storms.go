@@ -186,12 +186,10 @@ func (b *bench) saturate(p *process) (connections, pairs float64) {
 // reserveCore keeps this process and its new children off one core until the row ends. Only the processes that are
 // started within onCore run there.
 func (b *bench) reserveCore() (onCore func(start func())) {
-	status, err := os.ReadFile("/proc/self/status")
-	b.check(err)
-	_, mask, _ := strings.Cut(strings.ReplaceAll(string(status), ",", ""), "Cpus_allowed:")
 	var all, reserved, others big.Int
-	_, err = fmt.Sscanf(mask, "%x", &all)
-	b.check(err)
+	for _, core := range b.statusOf(os.Getpid()).CpusAllowedList {
+		all.SetBit(&all, int(core), 1)
+	}
 	reserved.SetBit(&reserved, all.BitLen()-1, 1)
 	others.AndNot(&all, &reserved)
 	if others.Sign() == 0 {

@@ -1,15 +1,14 @@
 package job
 
 import (
-	"bytes"
 	"os"
 	"os/exec"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 	"unsafe"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -41,13 +40,9 @@ func listProcesses() (table []processInfo) {
 	if !hasOwnProc() {
 		return nil
 	}
-	entries, _ := os.ReadDir("/proc")
-	for _, entry := range entries {
-		pid, err := strconv.Atoi(entry.Name())
-		if err != nil {
-			continue
-		}
-		if p, ok := readStat(pid); ok {
+	processes, _ := procfs.AllProcs()
+	for _, process := range processes {
+		if p, ok := readStat(process); ok {
 			table = append(table, p)
 		}
 	}
@@ -56,10 +51,11 @@ func listProcesses() (table []processInfo) {
 
 // findProcess returns a live process, if listProcesses would have it.
 func findProcess(pid int) (_ processInfo, ok bool) {
-	if !hasOwnProc() {
+	process, err := procfs.NewProc(pid)
+	if err != nil || !hasOwnProc() {
 		return processInfo{}, false
 	}
-	return readStat(pid)
+	return readStat(process)
 }
 
 func hasOwnProc() bool {
@@ -67,21 +63,16 @@ func hasOwnProc() bool {
 	return self == strconv.Itoa(os.Getpid())
 }
 
-func readStat(pid int) (_ processInfo, alive bool) {
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat") // it may have ended
-	from, to := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
-	// These are the positions of the fields after the name. See proc_pid_stat(5).
-	const state, parent, group, session, threads, started = 0, 1, 2, 3, 17, 19
-	fields := strings.Fields(string(stat[to+1:]))
+func readStat(process procfs.Proc) (_ processInfo, alive bool) {
+	stat, err := process.Stat() // This fails if the process has ended.
 	// A zombie may still run, because other threads can outlive the main one.
-	if len(fields) <= started || (fields[state] == "Z" && fields[threads] == "1") {
+	if err != nil || (stat.State == "Z" && stat.NumThreads == 1) {
 		return processInfo{}, false
 	}
-	p := processInfo{pid: pid, name: string(stat[from+1 : to]), started: fields[started]}
-	p.parent, _ = strconv.Atoi(fields[parent])
-	p.group, _ = strconv.Atoi(fields[group])
-	p.session, _ = strconv.Atoi(fields[session])
-	return p, true
+	return processInfo{
+		pid: stat.PID, name: stat.Comm, parent: stat.PPID, group: stat.PGRP, session: stat.Session,
+		started: strconv.FormatUint(stat.Starttime, 10),
+	}, true
 }
 
 // Raise ends this process by the signal s. It restores the signal's default action, since Go's runtime would print a

@@ -24,9 +24,8 @@ func (l *Limit) Ceiling() int64 {
 	// from the start of the process. Measure it again, since with cgo each new thread maps megabytes for its stack.
 	current := newLimit(l.root)
 	heap := heapBytes("objects") + heapBytes("unused") + heapBytes("free") + heapBytes("released")
-	for name := range current.mappedKiB {
-		current.mappedKiB[name] -= heap >> 10
-	}
+	current.mappedData -= heap
+	current.mappedAll -= heap
 	usablePhysical := l.physical() / 5 * 4 // A fifth stays free.
 	return min(usablePhysical, l.mappable(), current.mappable())
 }

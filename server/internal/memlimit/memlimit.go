@@ -2,48 +2,50 @@
 package memlimit
 
 import (
-	"io/fs"
 	"math"
 	"os"
 	"path"
 	"runtime/debug"
 	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 const unlimited = math.MaxInt64
 
-// rlimits are the resource limits that count mapped memory, used or not. name labels the limit in /proc/self/limits,
-// and usage the amount in /proc/self/status. Of the room that is left at the start, 1/reserveDivisor is set aside.
-var rlimits = []struct {
-	name, usage    string
-	reserveDivisor int64
-}{
-	// A fifth is for gaps in the heap and for thread stacks.
-	{"Max data size", "VmData:", 5},
-	// A third is needed here, because the mapped file of the embedded store counts too.
-	{"Max address space", "VmSize:", 3},
-}
-
 // Limit is the memory limit of this process. Calls of Apply and Watch must not overlap.
 type Limit struct {
-	root fs.FS
+	// root is the directory that has proc and sys.
+	root string
 	// fromEnv is the limit that GOMEMLIMIT has set, in bytes.
 	fromEnv int64
-	// mappedKiB holds, for each rlimit, how much the process had mapped at its start.
-	mappedKiB map[string]int64
+	// mappedData and mappedAll are the bytes that the process had mapped at its start, as its two rlimits count them.
+	mappedData, mappedAll int64
 }
 
 // New records GOMEMLIMIT and the memory that is mapped already. Call it once, early.
-func New() *Limit { return newLimit(os.DirFS("/")) }
+func New() *Limit { return newLimit("/") }
 
-func newLimit(root fs.FS) *Limit {
-	l := &Limit{root: root, fromEnv: debug.SetMemoryLimit(-1), mappedKiB: map[string]int64{}}
-	for _, r := range rlimits {
-		l.mappedKiB[r.name], _ = numberAfter(root, "proc/self/status", r.usage)
+func newLimit(root string) *Limit {
+	l := &Limit{root: root, fromEnv: debug.SetMemoryLimit(-1)}
+	if _, self, err := l.openProc(); err == nil {
+		status, _ := self.NewStatus() // Without this file, nothing counts as mapped.
+		l.mappedData = toLimit(status.VmData)
+		l.mappedAll = toLimit(status.VmSize)
 	}
 	return l
 }
+
+// openProc returns /proc and this process in it. It fails on other systems than Linux.
+func (l *Limit) openProc() (proc procfs.FS, self procfs.Proc, err error) {
+	if proc, err = procfs.NewFS(path.Join(l.root, "proc")); err == nil {
+		self, err = proc.Self()
+	}
+	return proc, self, err
+}
+
+func toLimit(bytes uint64) int64 { return int64(min(bytes, unlimited)) }
 
 // Apply sets the garbage collector's limit to nine tenths of what the system allows now, or to a lower GOMEMLIMIT, and
 // returns it in bytes; 0 if none is known. The system's limits are only known on Linux.
@@ -68,24 +70,43 @@ func (l *Limit) system() int64 { return min(l.physical(), l.mappable()) }
 
 // physical returns the least of the machine's memory and the cgroup limits.
 func (l *Limit) physical() int64 {
-	limit := cgroupLimit(l.root)
-	if kb, ok := numberAfter(l.root, "proc/meminfo", "MemTotal:"); ok {
-		limit = min(limit, kb<<10)
+	proc, self, err := l.openProc()
+	if err != nil {
+		return unlimited
+	}
+	groups, _ := self.Cgroups() // Without this file there is no limit.
+	limit := l.cgroupLimit(groups)
+	if memory, err := proc.Meminfo(); err == nil && memory.MemTotalBytes != nil {
+		limit = min(limit, toLimit(*memory.MemTotalBytes))
 	}
 	return limit
 }
 
-// mappable returns what the rlimits leave for the heap.
+// mappable returns what the rlimits leave for the heap. They count mapped memory, whether it is used or not.
 func (l *Limit) mappable() int64 {
-	limit := int64(unlimited)
-	for _, r := range rlimits {
-		if bytes, ok := numberAfter(l.root, "proc/self/limits", r.name); ok {
-			const roomMin = 32 << 20
-			room := max(bytes-l.mappedKiB[r.name]<<10, roomMin)
-			limit = min(limit, room/r.reserveDivisor*(r.reserveDivisor-1))
-		}
+	_, self, err := l.openProc()
+	if err != nil {
+		return unlimited
 	}
-	return limit
+	rlimits, err := self.Limits()
+	if err != nil {
+		return unlimited
+	}
+	return min(
+		// A fifth is set aside for gaps in the heap and for thread stacks.
+		roomWithin(toLimit(rlimits.DataSize), l.mappedData, 5),
+		// A third is needed here, because the mapped file of the embedded store counts too.
+		roomWithin(toLimit(rlimits.AddressSpace), l.mappedAll, 3),
+	)
+}
+
+// roomWithin returns the bytes that an rlimit leaves beside what is mapped, less the part 1/reserveDivisor of them.
+func roomWithin(rlimit, mapped, reserveDivisor int64) int64 {
+	if rlimit == 0 || rlimit == unlimited {
+		return unlimited
+	}
+	const roomMin = 32 << 20
+	return max(rlimit-mapped, roomMin) / reserveDivisor * (reserveDivisor - 1)
 }
 
 // cgroupFiles maps a controller to its files with limits, and each file to the label before the number. The controller
@@ -97,16 +118,13 @@ var cgroupFiles = map[string]map[string]string{
 
 // cgroupLimit returns the lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container may
 // see its own cgroup as the root, whatever its path is.
-func cgroupLimit(root fs.FS) int64 {
+func (l *Limit) cgroupLimit(groups []procfs.Cgroup) int64 {
 	limit := int64(unlimited)
-	// Without this file there is no limit.
-	text, _ := fs.ReadFile(root, "proc/self/cgroup")
-	for line := range strings.Lines(string(text)) { // Each line is ID:CONTROLLER:PATH.
-		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
-		controller, group, _ := strings.Cut(line, ":")
-		for dir := path.Join("/", group); ; dir = path.Dir(dir) {
+	for _, group := range groups {
+		controller := strings.Join(group.Controllers, ",")
+		for dir := path.Join("/", group.Path); ; dir = path.Dir(dir) {
 			for file, label := range cgroupFiles[controller] {
-				if bytes, ok := numberAfter(root, path.Join("sys/fs/cgroup", controller, dir, file), label); ok {
+				if bytes, ok := numberAfter(path.Join(l.root, "sys/fs/cgroup", controller, dir, file), label); ok {
 					limit = min(limit, bytes)
 				}
 			}
@@ -119,9 +137,9 @@ func cgroupLimit(root fs.FS) int64 {
 }
 
 // numberAfter reads the positive number that follows label in a file. There is none if the file is missing, or says
-// "max" or "unlimited".
-func numberAfter(root fs.FS, file, label string) (int64, bool) {
-	text, err := fs.ReadFile(root, file)
+// "max".
+func numberAfter(file, label string) (int64, bool) {
+	text, err := os.ReadFile(file)
 	_, rest, _ := strings.Cut(string(text), label)
 	fields := strings.Fields(rest)
 	if err != nil || len(fields) == 0 {

@@ -4,10 +4,11 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"testing"
-	"testing/fstest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -47,11 +48,11 @@ func TestALimitThatChangesIsFollowed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
 		defer stop()
-		file := &fstest.MapFile{}
-		l := newLimit(fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/\n")}, "sys/fs/cgroup/memory.max": file})
+		const limitFile = "sys/fs/cgroup/memory.max"
+		l := newLimit(fakeRoot(t, map[string]string{"proc/7/cgroup": "0::/\n", limitFile: ""}))
 		limits := []string{"2000000000", "1000000000", "2000000000"}
 		applyNextLimit := func() int {
-			file.Data = []byte(limits[0])
+			testenv.NoError(t, os.WriteFile(filepath.Join(l.root, limitFile), []byte(limits[0]), 0o600))
 			limits = limits[1:]
 			return l.Apply()
 		}
