@@ -72,7 +72,7 @@ func NewBalances() *cobra.Command {
 					list = list[:balancesShown]
 				}
 				rows := balanceRows(list, cli.IsTerminal(cmd.OutOrStdout()))
-				return cli.PrintWideTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", rows, "TOP_UP")
+				return cli.PrintTable(cmd.OutOrStdout(), column+" LEFT BALANCE FULL", rows, "TOP_UP")
 			})
 		},
 	}

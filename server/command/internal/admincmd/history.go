@@ -54,7 +54,7 @@ func NewHistory() *cobra.Command {
 						timeClause("at", at), timeClause("since", since), timeClause("until", until))
 					return nil
 				}
-				return cli.PrintWideTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME",
+				return cli.PrintTable(cmd.OutOrStdout(), "GRANTED HELD WAITED SLOTS HOLDER USER FROM OUTCOME",
 					historyRows(h.Items), "TENANT", "COST")
 			})
 		},

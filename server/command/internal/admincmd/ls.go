@@ -162,7 +162,7 @@ func printSemaphores(r *cli.Remote, out io.Writer, list []client.Semaphore, list
 	if cli.IsTerminal(out) && !listIdle {
 		rows = foldIdleNames(list, rows)
 	}
-	return cli.PrintWideTable(out, semaphoreColumns, rows, "RATE", "LEFT")
+	return cli.PrintTable(out, semaphoreColumns, rows, "RATE", "LEFT")
 }
 
 // NewLs returns the command permitd ls.

@@ -49,7 +49,7 @@ func NewPs() *cobra.Command {
 						rows = append(rows, leaseRow(&l, &p))
 					}
 				}
-				return cli.PrintWideTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN",
+				return cli.PrintTable(cmd.OutOrStdout(), "SEMAPHORE ID PERMITS SLOTS HOLDER FROM AGE ENDS_IN",
 					rows, "TENANT", "COST", "REASON")
 			})
 		},

@@ -80,16 +80,13 @@ func PrintWrapped(out io.Writer, line string) {
 }
 
 // TextWidth returns how many columns a text may take, or 0 if out is no terminal or does not tell its size.
-func TextWidth(out io.Writer) int { return min(terminalWidth(out), textWidthMax) }
-
-// terminalWidth returns how many columns out has, or 0 if that is unknown.
-func terminalWidth(out io.Writer) int {
+func TextWidth(out io.Writer) int {
 	file, ok := unwrapQueue(out).(*os.File)
 	if !ok {
 		return 0
 	}
 	width, _, _ := term.GetSize(int(file.Fd())) // It is 0 after an error.
-	return width
+	return min(width, textWidthMax)
 }
 
 // Wrap breaks a text into lines of up to width columns, and joins them with lineBreak. Without a width it changes
