@@ -168,7 +168,11 @@ func (h *Host) decideChain(
 	shadowIsDue := s.Definition.Shadow.Name != ""
 	for i := range steps {
 		step := &steps[i]
-		a, sum, err := h.decide(step, req)
+		var ifLast *engine.Semaphore
+		if i == len(steps)-1 {
+			ifLast = s
+		}
+		a, sum, err := h.decide(step, req, acquire, ifLast)
 		if i == 0 {
 			first = engine.Version{Name: step.Name, SHA256: sum}
 		}

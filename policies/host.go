@@ -510,12 +510,14 @@ func tryConfigs(run *runner, uses []use, tried map[string]error) error {
 			tried[u.config] = run.prepare(u.config)
 		}
 		if err := tried[u.config]; err != nil {
-			return refuse(
-				StageInstantiate,
-				err.Error(),
-				fmt.Sprintf("a module that takes the configuration of the semaphore %q", u.Semaphore),
-				"store it as inactive, and first pin each such binding to it, with a configuration that it accepts",
-			)
+			return &Refusal{
+				Summary: "the module does not start with the configuration of a binding",
+				Hint: "store it as inactive, and first pin each such binding to it, " +
+					"with a configuration that it accepts",
+				Stage: StageInstantiate,
+				Got:   err.Error(),
+				Want:  fmt.Sprintf("a module that takes the configuration of the semaphore %q", u.Semaphore),
+			}
 		}
 	}
 	return nil

@@ -78,7 +78,8 @@ type LogFilter struct {
 	Before int64
 	// Count is the most entries to return. Default: no limit.
 	Count int
-	// Denials selects the last calls in which the module denied the request, also as a shadow.
+	// Denials selects the last calls in which the module denied the request, or gave an answer that the server refuses,
+	// such as a weight above the limit. It includes the calls as a shadow.
 	Denials bool
 }
 
@@ -178,7 +179,6 @@ func (e *entry) decision() Decision {
 	for _, want := range q.wants {
 		d.Semaphores = append(d.Semaphores, want.Semaphore)
 	}
-	d.Answer.Refused = cmp.Or(d.Answer.Refused, refusal(q, &d.Answer))
 	if d.Answer.Fault != nil && !d.Shadow {
 		d.OnFault = cmp.Or(e.binding.OnFault, OnFaultDeny)
 	}
@@ -257,6 +257,8 @@ type tallyKey struct {
 type tally struct {
 	calls, differs, failures map[string]uint64
 	took                     time.Duration
+	// refused counts the calls with an Answer.Refused.
+	refused uint64
 	// since is the time of the first entry.
 	since time.Time
 	// lastID is the ID of the newest entry.
@@ -296,6 +298,7 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 		enforced:   enforced,
 		difference: kind,
 	}
+	e.answer.Refused = cmp.Or(a.Refused, refusal(q, a))
 	e.size = e.footprint()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -312,7 +315,7 @@ func (l *decisionLog) add(b *engine.Binding, sum string, q *request, a, enforced
 	if a.Fault != nil && !a.Fault.Temporary() {
 		l.push(&p.faults, &e, NotableKept)
 	}
-	if a.Decision == Denied {
+	if a.Decision == Denied || e.answer.Refused != "" {
 		l.push(&p.denials, &e, NotableKept)
 	}
 	if kind != "" {
@@ -358,6 +361,9 @@ func (p *policyLog) count(key tallyKey, e *entry) {
 	t.took += time.Duration(e.answer.EvaluateNS)
 	if e.answer.Fault != nil {
 		t.failures[e.answer.Fault.Kind]++
+	}
+	if e.answer.Refused != "" {
+		t.refused++
 	}
 	if e.difference != "" {
 		t.differs[e.difference]++
@@ -463,6 +469,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 		}
 		result := &p.Results[resultIndex[key]]
 		result.Semaphores = append(result.Semaphores, u.Semaphore)
+		result.UsedBy = append(result.UsedBy, u.Use)
 		if u.Shadow {
 			key.shadowOf = definer{u.Semaphore, u.Template}
 			p.trials[key] = true
@@ -489,7 +496,7 @@ func (l *decisionLog) describe(p *Policy, r *record, uses []use, ledAt time.Time
 func (p *policyLog) result(key tallyKey) Result {
 	t := cmp.Or(p.tallies[key], &tally{calls: map[string]uint64{}, differs: map[string]uint64{}})
 	return Result{
-		SHA256: key.sum, Shadow: key.shadow, Seconds: t.took.Seconds(),
+		SHA256: key.sum, Shadow: key.shadow, Seconds: t.took.Seconds(), Refused: t.refused,
 		Calls: maps.Clone(t.calls), Differs: maps.Clone(t.differs), Failures: maps.Clone(t.failures),
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -263,7 +264,7 @@ func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
 	b := &engine.Binding{Name: "p"}
 	allowed := &Answer{Decision: Allowed, Weight: 1, EvaluateNS: 1e9}
 	trapped := &Answer{Decision: Failed, Fault: &Fault{Kind: FaultTrap}, EvaluateNS: 2e9}
-	log.add(b, "sum", &request{semaphore: "a"}, allowed, nil)
+	log.add(b, "sum", &request{semaphore: "a", limit: 1}, allowed, nil)
 	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
 	log.add(b, "sum", &request{semaphore: "b"}, trapped, allowed)
 	r := &record{Versions: []Version{{Report: Report{SHA256: "sum"}}}}
@@ -283,9 +284,44 @@ func TestAShadowsCallsAndFaultsAreNotCountedAsEnforced(t *testing.T) {
 
 		log.describe(&p, r, uses, time.Time{})
 
+		for i := range p.Results {
+			p.Results[i].UsedBy = nil // Semaphores says the same here.
+		}
 		if fmt.Sprint(p.Results) != fmt.Sprint(want) || p.Differs[WouldFail] != 2 {
 			t.Errorf("got %+v and the differences %v, want %+v and 2 failures", p.Results, p.Differs, want)
 		}
+	}
+}
+
+// The policy gives each request the weight 5, and the server refuses that where it can never be served.
+func TestAnAnswerThatIsTooHeavyIsAmongTheDenials(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	mustPut(t, h, "p", constantPolicy(5))
+	for id, d := range map[string]engine.Definition{
+		"above the limit": {Limit: 4},
+		"above the cap":   {Limit: 10, ShareBy: "user", ShareMax: 4},
+		"within the cap":  {Limit: 10, ShareBy: "user", ShareMax: 5},
+		"only observed":   {Limit: 4, ObserveOnly: true},
+	} {
+		s := semaphoreWith("p", "")
+		d.Policy = s.Definition.Policy
+		s.Definition = d
+		if _, err := weigh(t, h, s, engine.Acquire{ID: id}, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	var got []string
+	for _, d := range decisions(t, h, "p", LogFilter{Denials: true}) {
+		kind, _, _ := strings.Cut(d.Answer.Refused, ":")
+		got = append(got, d.Request.RequestID+": "+kind)
+	}
+
+	slices.Sort(got)
+	want := []string{"above the cap: weight_exceeds_limit", "above the limit: weight_exceeds_limit"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the denials %q, want %q", got, want)
 	}
 }
 

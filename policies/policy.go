@@ -139,6 +139,10 @@ type Result struct {
 	Seconds float64 `json:"seconds,omitempty"`
 	// The number of these calls that failed, for each kind of fault.
 	Failures map[string]uint64 `json:"failures,omitempty"`
+	// How many of these calls allowed a request that the server then refused, as with `weight_exceeds_limit`.
+	Refused uint64 `json:"refused,omitempty"`
+	// The bindings that were counted, as items of the policy's `used_by`. A semaphore may have several.
+	UsedBy []Use `json:"used_by,omitempty"`
 }
 
 // Version is a module that was uploaded as a policy.

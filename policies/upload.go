@@ -215,7 +215,8 @@ func checkImports(m *wasm.Module) *Refusal {
 			return refuse(StageImports, "the function "+got, importableFrom(i.Module), importHint(i))
 		}
 		if want != i.Type {
-			return refuse(StageImports, got+" "+i.Type.String(), want.String(), "declare the import with this type")
+			hint := "declare the import with the type " + want.String()
+			return refuse(StageImports, got+" "+i.Type.String(), want.String(), hint)
 		}
 	}
 	return nil
@@ -261,7 +262,7 @@ func importHint(i wasm.Import) string {
 	case i.Module == envModule && i.Name == "seed":
 		return "seed comes from Math.random, which policies do not have"
 	case i.Module == envModule:
-		return "the linker did not find this function: is a source file or a library missing?"
+		return "the linker did not find a function: is a source file or a library missing?"
 	case strings.HasPrefix(i.Module, "wasi:"), i.Module == "wasi_unstable":
 		return "build for WASI preview 1"
 	case strings.HasPrefix(i.Module, "permitd_v"):
@@ -279,25 +280,25 @@ var exportsWanted = []struct {
 }{
 	{
 		name: exportABIMarker, funcType: signature("", ""), required: true,
-		hint: "export an empty function with this name: it declares the module's ABI version",
+		hint: "export an empty function " + exportABIMarker + ", which declares the module's ABI version",
 	},
 	{
 		name: exportEvaluate, funcType: signature("IIII", "I"), required: true,
-		hint: "it takes requested, limit, available and waiting, and returns the weight",
+		hint: "export evaluate, which takes requested, limit, available and waiting, and returns the weight",
 	},
-	{name: exportConfigure, funcType: signature("", "i"), hint: "it returns 0 for a valid configuration"},
+	{name: exportConfigure, funcType: signature("", "i"), hint: "let configure return 0 for a valid configuration"},
 	{name: exportInitialize, funcType: signature("", "")},
 }
 
 func checkExports(m *wasm.Module) *Refusal {
 	if !m.ExportsMemory(exportMemory) {
 		return refuse(StageExports, "no memory", "one memory, exported as "+quote(exportMemory),
-			"linkers export it unless told otherwise")
+			"export the memory, as linkers do unless told otherwise")
 	}
 	if _, command := m.ExportedFunc("_start"); command {
 		return refuse(
 			StageExports, "a command, with _start", "a reactor, with "+exportInitialize+" or none",
-			"Go: -buildmode=c-shared; clang: -nostdlib -Wl,--no-entry; Rust: --crate-type cdylib",
+			"build it as a library. Go: -buildmode=c-shared; clang: -nostdlib -Wl,--no-entry; Rust: --crate-type cdylib",
 		)
 	}
 	for _, w := range exportsWanted {
@@ -415,7 +416,7 @@ func (t *trial) trySample(i *instance, at int, r *request) *Fault {
 }
 
 func trialRefusal(stage string, f *Fault, want string) *Refusal {
-	r := refuse(stage, f.Error(), want, "permitd policy eval FILE runs it with requests of your own")
+	r := refuse(stage, f.Error(), want, "find the fault with `permitd policy eval FILE`, and upload it again")
 	r.Fault = f
 	return r
 }

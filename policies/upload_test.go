@@ -46,6 +46,28 @@ func TestAModuleWhoseConstructorsNeverRunGetsAWarning(t *testing.T) {
 	}
 }
 
+func TestEveryRefusalBeginsWithACauseAndARemedy(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	for want, module := range map[string][]byte{
+		"the file is not a module that permitd can run: upload the .wasm file itself": []byte("package main"),
+		"the module cannot be read: the file is damaged":                              constantPolicy(1)[:20],
+		"the module does not have the exports of a policy: export the memory":         new(Builder).Bytes(),
+		"the module has an import that permitd does not provide: see /docs/": policyOf(func(m *Builder) [][]byte {
+			m.Import("elsewhere", "f", "", "")
+			return [][]byte{Const64(1)}
+		}),
+		"the module does not compile: check it with wasm-validate (compile: got ": policyOf(
+			func(*Builder) [][]byte { return [][]byte{Const32(1)} }),
+		"the module fails on the sample requests: find the fault with ": policyOf(
+			func(*Builder) [][]byte { return [][]byte{Unreachable} }),
+	} {
+		if _, err := h.Check(t.Context(), module); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want an error that begins with %q", err, want)
+		}
+	}
+}
+
 // mustPut uploads as the user test. Neither a rollback nor a repeated upload by another user changes that record.
 func TestAVersionKeepsWhenAndByWhomItWasUploaded(t *testing.T) {
 	t.Parallel()

@@ -112,7 +112,7 @@ func (h *Host) decideSingle(
 	b := &s.Definition.Policy
 	if b.Name != "" {
 		var sum string
-		a, sum, err = h.decide(b, req)
+		a, sum, err = h.decide(b, req, acquire, s)
 		version = engine.Version{Name: b.Name, SHA256: sum}
 	}
 	if s.Definition.Shadow.Name != "" {
@@ -161,9 +161,17 @@ func (h *Host) newRequest(
 
 // decide asks the enforced policy, which b names. It also returns the SHA-256 of the version that answered. After a
 // fault, such as a crash or a timeout, b.OnFault determines whether there is an answer or an error.
-func (h *Host) decide(b *engine.Binding, req *request) (a Answer, sum string, err error) {
+// s is nil if a later step of a list may still change the answer.
+func (h *Host) decide(
+	b *engine.Binding, req *request, acquire *engine.Acquire, s *engine.Semaphore,
+) (a Answer, sum string, err error) {
 	const shadow = false
 	a, sum = h.askPolicy(b, req, shadow)
+	// The log knows only the limit, but a cap, disabled slots or a budget may also be too small for the answer.
+	hasOtherLimits := s != nil && (s.Definition.ShareMax > 0 || s.Definition.Limits != nil)
+	if hasOtherLimits && (a.Weight > req.requested || len(a.Cost) > 0) {
+		a.Refused = shadowed{acquire: *acquire, semaphore: *s}.refusal(*b, req, &a)
+	}
 	h.decisions.add(b, sum, req, &a, nil)
 	if h.log.Enabled(context.Background(), slog.LevelDebug) {
 		h.log.Debug("a policy answered",

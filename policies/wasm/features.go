@@ -24,7 +24,7 @@ const (
 
 func (f feature) hint() string {
 	if f == "" {
-		return "the file is damaged, or not the output of a WebAssembly linker"
+		return "the file is damaged, or not the output of a WebAssembly linker, so build it again"
 	}
 	return "the module uses " + string(f) + ", which permitd does not support: build it without that feature"
 }

@@ -263,7 +263,7 @@ func checkHeader(binary []byte) *Refusal {
 		return &Refusal{Stage: StageHeader, Got: "another kind of file", Want: "a WebAssembly module", Hint: hint}
 	}
 	got := fmt.Sprintf("%x", binary[:min(len(binary), headerSize)])
-	hint := "the module is cut off, or has an unknown version of the format"
+	hint := "it is cut off or has an unknown version of the format, so build it again"
 	return &Refusal{Stage: StageHeader, Got: got, Want: fmt.Sprintf("%x", core), Hint: hint}
 }
 
@@ -397,7 +397,7 @@ func (m *Module) parseMemory(r *reader) {
 	if pages := readSize(r); pages > PagesMax {
 		r.refuse(StageMemory, fmt.Sprintf("%d pages at the start", pages),
 			fmt.Sprintf("at most %d, which are %d MiB", PagesMax, PagesMax>>4),
-			"a smaller stack or initial memory: -z stack-size=16384, --initial-memory")
+			"link it with a smaller stack or initial memory, by -z stack-size=16384 or --initial-memory")
 	}
 }
 

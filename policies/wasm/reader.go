@@ -1,6 +1,7 @@
 package wasm
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 )
@@ -18,6 +19,8 @@ type Refusal struct {
 	Hint string `json:"hint,omitempty"`
 	// Fault is the *policies.Fault of a module that has failed in its trial, and otherwise nil.
 	Fault error `json:"-"`
+	// Summary begins the message. Default: a clause about the Stage.
+	Summary string `json:"-"`
 }
 
 // Stages at which this package refuses modules.
@@ -29,12 +32,26 @@ const (
 	StageMemory   = "memory"
 )
 
+// stages has what a refusal at each stage means, and the remedy of a Refusal without a Hint. The stages without a
+// constant are those of package policies.
+var stages = map[string]struct{ cause, remedy string }{
+	StageHeader:   {cause: "the file is not a module that permitd can run"},
+	StageSections: {cause: "the module cannot be read"},
+	StageLimits:   {"the module exceeds a limit", "build it with less code and fewer dependencies"},
+	StageMemory:   {"the module needs too much memory", "build it with less code and fewer dependencies"},
+	"imports":     {"the module has an import that permitd does not provide", "see /docs/policy-abi for the imports"},
+	"exports":     {"the module does not have the exports of a policy", "see /docs/policy-abi for the exports"},
+	"compile":     {cause: "the module does not compile"},
+	"instantiate": {cause: "the module does not start"},
+	"evaluate":    {cause: "the module fails on the sample requests"},
+}
+
+// Error begins with the cause and the remedy. The finding comes last, in parentheses, because it may quote the runtime.
+// The console cuts the message there.
 func (r *Refusal) Error() string {
-	text := fmt.Sprintf("%s: got %s, want %s", r.Stage, r.Got, r.Want)
-	if r.Hint != "" {
-		text += " (" + r.Hint + ")"
-	}
-	return text
+	stage := stages[r.Stage]
+	return fmt.Sprintf("%s: %s (%s: got %s, want %s)",
+		cmp.Or(r.Summary, stage.cause), cmp.Or(r.Hint, stage.remedy), r.Stage, r.Got, r.Want)
 }
 
 // reader reads WebAssembly's binary format from bytes, starting at the offset at. It keeps its first error in refusal,

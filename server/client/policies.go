@@ -41,6 +41,8 @@ type PolicyResult struct {
 	Seconds float64 `json:"seconds,omitempty"`
 	// Failures counts the calls that failed, by kind of fault.
 	Failures map[string]uint64 `json:"failures,omitempty"`
+	// Refused counts the calls that allowed a request which the server then refused, as for a weight above the limit.
+	Refused uint64 `json:"refused,omitempty"`
 }
 
 // Comparison counts how often the shadow policy of one semaphore or template differed from the enforced answer, on the

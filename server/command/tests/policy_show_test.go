@@ -238,8 +238,10 @@ func TestARefusedActivationSaysWhatToDoAndNothingElse(t *testing.T) {
 	expectAt(t, url, "policy put p --version "+old, 65, "nothing was changed, because version "+old+
 		` refuses the configuration of the semaphore "db" (bad_result: configure answered 1). `+
 		"First pin each such binding: permitd policy bind NAME p --version "+old+" --keep-settings --config CONFIG")
-	expectAt(t, url, "policy put p "+guests+"c/size.wasm", 65, "instantiate: got bad_result: configure answered 1, "+
-		`want a module that takes the configuration of the semaphore "db"; store it as inactive`)
+	expectAt(t, url, "policy put p "+guests+"c/size.wasm", 65,
+		"permitd: the module does not start with the configuration of a binding: store it as inactive, and first pin "+
+			"each such binding to it, with a configuration that it accepts (instantiate: got bad_result: configure "+
+			`answered 1, want a module that takes the configuration of the semaphore "db")`)
 
 	got := permitd(t, "", "policy", "put", "p", "--version", active[:4], "--url", url)
 	if !strings.Contains(got.stderr, "has no version") || strings.Contains(got.stderr, "decides already") {

@@ -134,6 +134,7 @@ func VisiblePolicy(p policies.Policy, who *auth.Principal) policies.Policy {
 	var results []policies.Result
 	for _, r := range p.Results {
 		r.Semaphores = onlyVisible(r.Semaphores, who, func(name string) string { return name })
+		r.UsedBy = onlyVisible(r.UsedBy, who, func(u policies.Use) string { return u.Semaphore })
 		if len(r.Semaphores) > 0 {
 			results = append(results, r)
 		}

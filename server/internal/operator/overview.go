@@ -85,13 +85,15 @@ type overviewQuery struct {
 	Trouble  int    `json:"trouble"`
 
 	IncludeWaiting bool `json:"include_waiting"`
+	IncludeFrozen  bool `json:"include_frozen"`
 }
 
 // includes reports whether v belongs among the overview's items, provided that its name matches the search. summarized
 // is true if a TemplateSummary counts v. Such a semaphore is listed only on request.
 func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 	if q.Template != "" {
-		return v.Template == q.Template
+		isFrozen := q.IncludeFrozen && v.Definition.Paused && semaphore.Matches(q.Template, v.Name)
+		return v.Template == q.Template || isFrozen
 	}
 	return !summarized || q.Search != "" || (q.IncludeWaiting && v.Status.Waiting > 0)
 }
@@ -108,7 +110,8 @@ func (q *overviewQuery) includes(v *engine.Semaphore, summarized bool) bool {
 //	@Param			search			query	string	false	"Lists only names that contain this text, in upper or lower case."
 //	@Param			template		query	string	false	"Lists only the semaphores of the template with this pattern."
 //	@Param			include_waiting	query	bool	false	"If true, the semaphores of templates are listed too while requests wait for them."
-//	@Param			sort			query	string	false	"Sorts by `name` (the default), `use` (the fraction of the permits that is held), `waiting`, `oldest_wait` or recent `grants`. Put `-` in front for descending order."
+//	@Param			include_frozen	query	bool	false	"If true, and `template` is paused, all other paused names that match it are listed too, such as declared ones."
+//	@Param			sort			query	string	false	"Sorts by `name` (the default), `use` (the fraction of the permits that is held, or without a limit the fraction of the lowest budget that is spent), `waiting`, `oldest_wait` or recent `grants`. Put `-` in front for descending order."
 //	@Param			offset			query	int		false	"How many semaphores to skip. Default: 0."
 //	@Param			count			query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."
 //	@Param			brief			query	bool	false	"If true, the semaphores of a template are listed without the budgets, slots, `share_overrides` and `backoff_max` that they have from it."
@@ -147,9 +150,6 @@ func (op *Handlers) ShowOverview(w http.ResponseWriter, r *http.Request, who *au
 // function is good for only one scan of the semaphores.
 func (op *Handlers) sortScore(order string) (func(*engine.Semaphore) float64, error) {
 	by, descending := strings.CutPrefix(cmp.Or(order, "name"), "-")
-	use := func(v *engine.Semaphore) float64 {
-		return float64(v.Status.InUse) / float64(v.InForce().Definition.Limit)
-	}
 	var value func(*engine.Semaphore) float64
 	switch by {
 	case "name":
@@ -159,7 +159,7 @@ func (op *Handlers) sortScore(order string) (func(*engine.Semaphore) float64, er
 			return position
 		}
 	case "use":
-		value = use
+		value = fractionUsed
 	case "waiting":
 		value = func(v *engine.Semaphore) float64 { return float64(v.Status.Waiting) }
 	case "oldest_wait":
@@ -182,6 +182,19 @@ func (op *Handlers) sortScore(order string) (func(*engine.Semaphore) float64, er
 		return value, nil
 	}
 	return func(v *engine.Semaphore) float64 { return -value(v) }, nil
+}
+
+// fractionUsed returns the fraction of the permits that is held. For a semaphore that only budgets limit, it returns
+// the largest fraction that is spent of a budget.
+func fractionUsed(v *engine.Semaphore) float64 {
+	limit := v.InForce().Definition.Limit
+	used := float64(v.Status.InUse) / float64(limit)
+	if limit == semaphore.LimitMax && v.Status.Detail != nil {
+		for _, b := range v.Status.Detail.Budgets {
+			used = max(used, 1-float64(b.Balance)/float64(b.Capacity()))
+		}
+	}
+	return used
 }
 
 // readOverview builds an overview in one scan of all semaphores. Instead of sorting them all, it keeps those with the
@@ -208,6 +221,8 @@ func (op *Handlers) readOverview(
 		o.Templates[i].DeniesEverybody = op.denials.DeniesEverybody(t.Pattern)
 		groups[t.Pattern] = &o.Templates[i]
 	}
+	chosen := groups[q.Template]
+	q.IncludeFrozen = q.IncludeFrozen && chosen != nil && chosen.Definition.Paused
 	found := monitor.Ranking[*engine.Semaphore]{Size: q.Offset + q.Count}
 	trouble := monitor.Ranking[*engine.Semaphore]{Size: cmp.Or(q.Trouble, troubleDefault)}
 	pauses := monitor.Ranking[*engine.Semaphore]{Size: trouble.Size}

@@ -333,7 +333,7 @@ func (op *Handlers) EvaluatePolicy(w http.ResponseWriter, r *http.Request, who *
 //	@Param			name		path	string	true	"The policy's name."
 //	@Param			semaphore	query	string	false	"Lists only the decisions for this semaphore."
 //	@Param			faults		query	bool	false	"If true, lists the calls in which the policy failed."
-//	@Param			denials		query	bool	false	"If true, lists the calls in which the policy denied the request."
+//	@Param			denials		query	bool	false	"If true, lists the calls in which the policy denied the request, or made it too heavy to be served."
 //	@Param			differences	query	bool	false	"If true, lists the calls in which the policy differed as a shadow. Without `version`, only the versions and configurations that are bound now count."
 //	@Param			version		query	string	false	"Lists only the decisions of the version whose SHA-256 begins with these digits."
 //	@Param			count		query	int		false	"The most items on a page, from 1 to 1,000. Default: 100."

@@ -190,15 +190,21 @@ func leaseItem(l api.LeaseInfo, now time.Time) *topicItem {
 
 // readItems gets the list at a REST path, and converts each entry with toItem.
 func readItems[T any](ts *Topics, path string, toItem func(T) *topicItem) ([]*topicItem, error) {
-	var found api.List[T]
-	if err := ts.get(path, &found); err != nil {
-		return nil, err
+	var items []*topicItem
+	for page := path; ; {
+		var found api.List[T]
+		if err := ts.get(page, &found); err != nil {
+			return nil, err
+		}
+		for _, v := range found.Items {
+			items = append(items, toItem(v))
+		}
+		if found.Next == nil {
+			return items, nil
+		}
+		// A page also ends at a size in bytes. Only a path with a query has further pages.
+		page = path + "&after=" + url.QueryEscape(*found.Next)
 	}
-	items := make([]*topicItem, len(found.Items))
-	for i, v := range found.Items {
-		items[i] = toItem(v)
-	}
-	return items, nil
 }
 
 // watcher is the principal that reads topics. sendChanges checks what each client may see.

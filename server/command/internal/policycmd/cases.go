@@ -172,9 +172,9 @@ func (c *testCase) checkAnswer(a *policies.Answer) (expected string, ok bool) {
 		return c.expect.String(), c.expect.matches(a, c.Request.Cost)
 	}
 	logged := c.Answer
-	// The server may have logged a shadow's answer as refused because of the semaphore's caps or budgets. A replay does
-	// not know those, so it need not repeat the refusal. (A shadow is a policy whose answers are not enforced.)
-	if a.Refused == "" && c.Shadow {
+	// The server may have logged an answer as refused because of the semaphore's caps or budgets. A replay does not know
+	// those, so it need not repeat the refusal.
+	if a.Refused == "" {
 		logged.Refused = ""
 	}
 	return describeAnswer(&c.Answer), effectOf(&logged, c.Request.Cost) == effectOf(a, c.Request.Cost)

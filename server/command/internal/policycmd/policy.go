@@ -67,11 +67,12 @@ func tryModule(cmd *cobra.Command, file string, try func(*policies.Host, []byte)
 	err = withHost(func(host *policies.Host) error { return try(host, module) })
 	if r, ok := errors.AsType[*policies.Refusal](err); ok {
 		return cli.ExitWith(cli.ExitData, &client.Problem{
-			Kind:  client.KindInvalidModule,
-			Stage: r.Stage,
-			Got:   r.Got,
-			Want:  r.Want,
-			Hint:  r.Hint,
+			Kind:   client.KindInvalidModule,
+			Detail: r.Error(),
+			Stage:  r.Stage,
+			Got:    r.Got,
+			Want:   r.Want,
+			Hint:   r.Hint,
 		})
 	}
 	return err
