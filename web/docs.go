@@ -7,6 +7,7 @@ import (
 	"html/template"
 	"maps"
 	"net/http"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -70,12 +71,41 @@ func handleDocs(mux *http.ServeMux) {
 		}
 	}
 	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
+	mux.HandleFunc("GET /docs/", serveMissingPage)
 	// http.RedirectHandler would make the address absolute, which is wrong where a proxy serves permitd below a path.
 	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Location", "docs/")
 		w.WriteHeader(http.StatusFound)
 	})
 }
+
+// serveMissingPage answers an unknown address below /docs/. A browser gets a page with the navigation and the search.
+func serveMissingPage(w http.ResponseWriter, r *http.Request) {
+	h := w.Header()
+	h.Set("Vary", "Accept")
+	depth := strings.Count(strings.TrimPrefix(r.URL.EscapedPath(), "/docs/"), "/")
+	switch {
+	case !strings.Contains(r.Header.Get("Accept"), "text/html"):
+		http.NotFound(w, r)
+	case depth > 0: // The links of a page work only directly below /docs/. So /docs/api/ leads to /docs/api.
+		h.Set("Location", strings.Repeat("../", depth)+path.Base(r.URL.EscapedPath()))
+		w.WriteHeader(http.StatusFound)
+	default:
+		h.Set("Content-Type", contentTypes[".html"])
+		h.Set("Content-Security-Policy", docsCSP)
+		w.WriteHeader(http.StatusNotFound)
+		_, _ = w.Write(missingPage()) // A client that has left needs no page.
+	}
+}
+
+var missingPage = sync.OnceValue(func() []byte {
+	return render(&page{
+		Title: "Page not found",
+		Body: `<h1>Page not found</h1><p>The manual has no page at this address. ` +
+			`Use the search or the menu, or <a href="./">begin at the first page</a>.</p>`,
+		Parts: manual()["index"].Parts,
+	})
+})
 
 // page is a page of the documentation. The exported fields are for the template.
 type page struct {
@@ -121,17 +151,25 @@ var manual = sync.OnceValue(func() map[string]*page {
 		}
 		parts = append(parts, group)
 	}
-	frame := template.Must(template.ParseFS(files, "docs/page.html"))
 	for _, p := range pages {
 		p.Parts = parts
-		var whole bytes.Buffer
-		if err := frame.Execute(&whole, p); err != nil {
-			panic(err)
-		}
-		p.html = whole.Bytes()
+		p.html = render(p)
 	}
 	return pages
 })
+
+var frame = sync.OnceValue(func() *template.Template {
+	return template.Must(template.ParseFS(files, "docs/page.html"))
+})
+
+// render returns the HTML of a page with its frame, which has the navigation.
+func render(p *page) []byte {
+	var whole bytes.Buffer
+	if err := frame().Execute(&whole, p); err != nil {
+		panic(err)
+	}
+	return whole.Bytes()
+}
 
 // passage is what a search finds: the text from one heading to the next.
 type passage struct {

@@ -27,11 +27,11 @@ const pageOf = path => [...pages, semaphore].find(p => p.path === path)
 
 function App() {
   const {page: path, name} = route.value
-  const page = pageOf(path)
+  const page = path === semaphore.path && !name ? undefined : pageOf(path)
   const {error} = connection.value
   const showsNodes = path === "nodes"
   const isCurrent = quorumLost.value ? showsNodes : live.value
-  document.title = plainText(`${name ?? page?.title ?? "?"} · permitd`)
+  document.title = plainText(`${name ?? page?.title ?? "Page not found"} · permitd`)
   return html`
     <${Header} page=${page} />
     <main class=${isCurrent ? "" : "stale"}>

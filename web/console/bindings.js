@@ -11,7 +11,7 @@ import {count, faint, html, micros, Name, plural, sum, Tag} from "./ui.js"
 /** @typedef {import("./rollout.js").User} User */
 /** @typedef {import("./rollout.js").Policy} Policy */
 /** @typedef {import("./rollout.js").Result} Result */
-/** @typedef {{calls: number, denials: number, seconds: number, failures: Record<string, number>}} Counts */
+/** @typedef {{calls: number, denials: number, refused: number, seconds: number, failures: Record<string, number>}} Counts */
 /** @typedef {Counts & {user: User, sha256: string, sharers: number, definition?: any, actions: unknown}} Row */
 /** @typedef {{title: string, class: string, width?: number, unseen?: boolean, cell: (row: any) => unknown}} Column */
 
@@ -20,10 +20,11 @@ export const shadowMark = html`<span class="shadow">shadow</span>`
 /** @type {(results: Result[]) => Counts} */
 export function countsOf(results) {
   /** @type {Counts} */
-  const total = {calls: 0, denials: 0, seconds: 0, failures: {}}
-  for (const {calls, seconds = 0, failures = calls.fault ? {failed: calls.fault} : {}} of results) {
+  const total = {calls: 0, denials: 0, refused: 0, seconds: 0, failures: {}}
+  for (const {calls, refused = 0, seconds = 0, failures = calls.fault ? {failed: calls.fault} : {}} of results) {
     total.calls += sum(calls)
-    total.denials += calls.deny ?? 0
+    total.denials += (calls.deny ?? 0) + refused
+    total.refused += refused
     total.seconds += seconds
     for (const [kind, n] of Object.entries(failures)) total.failures[kind] = (total.failures[kind] ?? 0) + n
   }
@@ -51,13 +52,15 @@ const describeCalls = ({calls, sharers = 1}) => !calls ? faint(0) : html`<span c
   ${count(calls)}${sharers > 1 && html`<small title="They have the same version and configuration.">
     for ${count(sharers)} bindings</small>`}`
 
+/** @param {Counts} row */
+const describeDenials = ({denials, refused}) => !denials ? faint(0) : html`<span class="phone">denials: </span>
+  <b>${count(denials)}</b>${refused > 0 && html`<small title="The policy's weight or cost was more than can ever be granted.">
+    ${count(refused)} too heavy</small>`}`
+
 /** @type {Column[]} */
 export const countColumns = [
   {title: "Calls", class: "right calls at-6", width: 110, cell: describeCalls},
-  {
-    title: "Denials", class: "right at-4", width: 80,
-    cell: r => r.denials ? html`<span class="phone">denials: </span><b>${count(r.denials)}</b>` : faint(0),
-  },
+  {title: "Denials", class: "right calls at-4", width: 110, cell: describeDenials},
   {title: "Failures", class: "right failures at-5", width: 120, cell: describeFailures},
   {
     title: "Time a call", class: "right odd", width: 90,
@@ -119,6 +122,9 @@ function urgentFirst(rows) {
   return semaphores.sort((a, b) => Math.max(...b.map(urgency)) - Math.max(...a.map(urgency))).flat()
 }
 
+/** @type {(user: User) => string} tells the bindings of a policy apart, of which one semaphore may have several */
+const idOf = ({semaphore, template, shadow, step}) => JSON.stringify([semaphore, template, shadow, step])
+
 /**
  * Shows each binding of a policy once.
  * @param {{policy: Policy, semaphores: Map<string, any>, actionsOf: (user: User) => unknown}} props
@@ -126,10 +132,10 @@ function urgentFirst(rows) {
 export function Bindings({policy, semaphores, actionsOf}) {
   const [wanted, setWanted] = useState("")
   const found = policy.used_by.filter(user => title(user).toLowerCase().includes(wanted.toLowerCase()))
+  const results = new Map(policy.results?.flatMap(result => result.used_by?.map(user => [idOf(user), result]) ?? []))
   const rows = found.map(user => {
     const sha256 = versionOf(policy, user.version)?.sha256 ?? user.version ?? ""
-    const result = policy.results?.find(r =>
-      r.sha256 === sha256 && r.shadow === user.shadow && r.semaphores.includes(user.semaphore))
+    const result = results.get(idOf(user))
     return {
       user, sha256, ...countsOf(result ? [result] : []),
       sharers: result?.semaphores.length ?? 1,
@@ -139,7 +145,7 @@ export function Bindings({policy, semaphores, actionsOf}) {
   })
   const head = html`<h2>Bindings</h2><p>The counts start again after a restart or a failover.</p>`
   return html`<section class="compact bindings">
-    <${Table} label="Bindings" items=${urgentFirst(rows)} id=${(/** @type {Row} */ r) => title(r.user) + r.user.shadow + r.user.step}
+    <${Table} label="Bindings" items=${urgentFirst(rows)} id=${(/** @type {Row} */ r) => idOf(r.user)}
       columns=${may("operate") ? withActions : columns} head=${head}>
       <input type="search" name="binding" aria-label="Find a binding" placeholder="Find a binding"
         onInput=${(/** @type {any} */ e) => setWanted(e.target.value)} />

@@ -4,6 +4,7 @@ import {short} from "./decisions.js"
 import {limitMax} from "./rates.js"
 
 const definitionEvents = ["semaphore_declared", "semaphore_changed", "template_put"]
+const deletionEvents = ["semaphore_deleted", "template_deleted"]
 
 // A change ends at a comma and a space outside of quotes. The reason for a pause is free text, and comes last.
 const changePattern = /(reason for the pause: .*|(?:"(?:\\.|[^"\\])*"|.)+?)(?:, |$)/gs
@@ -25,6 +26,9 @@ function simplify(change) {
  * @returns {string[]}
  */
 export function detailLines({type, reason, definition}) {
+  if (deletionEvents.includes(type)) { // The reason of a deletion is free text.
+    return [...splitChanges(definition ?? "").map(simplify), ...reason ? [reason] : []]
+  }
   const texts = [definition, reason].flatMap(text => text || [])
   if (!definitionEvents.includes(type)) {
     return texts.map(text => text.replace(/^(\S+ of the) share "/, '$1 tenant "')) // A refill calls its tenant a share.

@@ -124,8 +124,9 @@ function Trial({policy, versions, start}) {
   return html`<div class="head"><h2>Try ${policy.name} with values</h2><p>${origin}nobody gets a permit</p></div>
     <form class="trial" onSubmit=${ask}>
       <${Field} name="requested" label="Permits" type="number" min="1" defaultValue=${start.requested ?? 1} />
-      <${Field} name="limit" label="Limit" type="number" min="1" defaultValue=${start.limit ?? 10} />
-      <${Field} name="available" label="Free" type="number" min="0" placeholder="all" defaultValue=${start.available} />
+      ${start.limit !== limitMax && html`
+        <${Field} name="limit" label="Limit" type="number" min="1" defaultValue=${start.limit ?? 10} />
+        <${Field} name="available" label="Free" type="number" min="0" placeholder="all" defaultValue=${start.available} />`}
       <${Field} name="waiting" label="Waiting" type="number" min="0" placeholder="0" defaultValue=${start.waiting} />
       <${Field} name="holder" label="Holder" defaultValue=${start.holder} />
       <${Field} name="cost" label="Cost" placeholder="tokens=800" defaultValue=${formatPairs(start.cost)} />

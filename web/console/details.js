@@ -81,7 +81,7 @@ export function FoundWaiters({q}) {
     ${waiters.map(w => html`<p key=${w.id}>
       <button class="link" aria-haspopup="dialog" onClick=${() => showWaiter({...w, id: w.first_id ?? w.id}, Object.keys(w.permits)[0])}>
         <${Name} of=${w.holder} /></button> has waited ${span(w.waited_ms)} for ${Object.keys(w.permits).join(" and ")}.</p>`)}
-    ${answer.matches > waiters.length && html`<p>${count(answer.matches)} match. The page of a semaphore lists all its waiters.</p>`}</section>`
+    ${answer.matches > waiters.length && html`<p>${count(answer.matches)} match. Type more of the holder, or the request's id.</p>`}</section>`
 }
 
 /** @type {(waiter: any, name: string) => void} name is the semaphore in whose queue it was clicked */

@@ -45,13 +45,28 @@ const said = {
   tokens_changed: () => "the tokens were reloaded",
 }
 
+/** @param {any} event */
+const describe = event => said[event.type]?.(event) ?? event.type
+
+/** @type {(node: any) => string} the words that a part of the page shows. A Name has them in its property of. */
+const textOf = node => typeof node === "string" ? node
+  : Array.isArray(node) ? node.map(textOf).join("") : node ? textOf(node.props.of ?? node.props.children) : ""
+
+/** @type {(event: any) => (string | undefined)[]} what a search looks at: the words of a row, and what a row shortens or leaves out */
+const searchedTexts = e => [
+  textOf(describe(e)), ...detailLines(e),
+  e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.sha256, e.previous_sha256, e.node, e.lease, e.reason,
+]
+
+const eventsKept = 1000
+
 const columns = [
   {title: "Time", class: "at-2", width: 160, cell: e => html`<time title=${exact(e.at)}>${day(e.at)} ${clock(e.at)}</time>`},
   {
     title: "Who", class: "from at-4", width: 150,
     cell: e => e.by ? html`<span title=${[e.address, e.issuer && `token by ${e.issuer}`].filter(Boolean).join(", ")}><${Name} of=${e.by} /></span>` : faint("–"),
   },
-  {title: "What", class: "name at-1", width: 270, cell: e => said[e.type]?.(e) ?? e.type},
+  {title: "What", class: "name at-1", width: 270, cell: describe},
   {
     title: "Semaphore or policy", class: "policy at-3", width: 200,
     cell: ({semaphore, policy}) => {
@@ -90,21 +105,21 @@ export function Events() {
   const {q = "", semaphore, type} = route.value.query
   const wanted = q.toLowerCase()
   const all = [...state.events.values()].reverse()
-  const texts = e => [e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.sha256, e.previous_sha256, e.node, e.lease, e.reason]
   const found = all
     .filter(e => !semaphore || subjectOf(e) === semaphore)
     .filter(e => !type || e.type === type)
-    .filter(e => !q || texts(e).some(text => text?.toLowerCase().includes(wanted)))
+    .filter(e => !q || searchedTexts(e).some(text => text?.toLowerCase().includes(wanted)))
   const shown = `${count(found.length)} of ${count(all.length)}${q && ` with “${q}”`}`
   const head = html`<h1>Events</h1><p>
     What operators did and what happened, ${q || semaphore || type ? shown : "the latest first"}</p>`
   const none = semaphore || type ? "No event matches the filters"
     : q ? `No event has “${q}” in it` : "Nothing has happened yet"
-  return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head}>
+  const kept = `The last ${count(eventsKept)} operator actions are kept. Older ones are in the log.`
+  const foot = found.length > 0 && all.length >= eventsKept && html`<span>${kept}</span>`
+  return html`<${Table} label="Events" items=${found} id=${e => e.id} columns=${columns} head=${head} foot=${foot}>
       <${Filter} name="semaphore" label="semaphore" values=${all.map(subjectOf)} />
       <${Filter} name="type" label="kind" values=${all.map(e => e.type)}
         show=${(/** @type {string} */ kind) => kind.replaceAll("_", " ")} />
     <//>
-    ${found.length === 0 && html`<${Empty} title=${none}>
-      The last 1,000 operator actions are kept. Older ones are in the log.<//>`}`
+    ${found.length === 0 && html`<${Empty} title=${none}>${kept}<//>`}`
 }

@@ -57,7 +57,8 @@ export function Leases() {
   const head = html`<h1>Leases</h1><p>
     ${count(all.value.length)}${more.value && " and more"} in all${q && `, ${count(found.length)} with “${q}”`}</p>`
   return html`
-    <${Table} label="Leases" items=${found} id=${l => l.id} columns=${may("operate") ? withBreak : columns} order="-Held for" head=${head} />
+    <${Table} label="Leases" items=${found} id=${l => l.id} columns=${may("operate") ? withBreak : columns} order="-Held for" head=${head}
+      note=${more.value && html`<p class="hint">Only these are sorted and searched. <code>permitd ps NAME</code> lists all of a semaphore.</p>`} />
     ${q && html`<${FoundWaiters} q=${q} />`}
     ${found.length === 0 && (q ? html`<${Empty} title="No lease has “${q}” in it">Holders, ids, addresses and semaphores are searched.<//>`
       : html`<${Empty} title="Nobody holds a permit">Who takes one appears here, on whichever semaphore.<//>`)}`

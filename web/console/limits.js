@@ -2,9 +2,9 @@
 import {may, permitsOf} from "./live.js"
 import {refill, toggleSlot, topUp} from "./operate.js"
 import {formatFor, isRateLimit, refills} from "./rates.js"
-import {addRates, isListed} from "./syntax.js"
+import {addRates, commandFor, isListed} from "./syntax.js"
 import {Table} from "./table.js"
-import {clock, compact, count, faint, html, Name, plural, span, Tag} from "./ui.js"
+import {clock, compact, count, faint, html, Name, plural, span, sum, Tag} from "./ui.js"
 
 /** @typedef {{name: string, rev: number, definition: Record<string, any>, status: Record<string, any>}} Semaphore as the API has it */
 /** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
@@ -149,7 +149,8 @@ export function Budgets({of}) {
       ${may("operate") && html`<button class="small" onClick=${() => topUp(of)}>Top up…</button>
         <button class="small" onClick=${() => refill(of)}>Refill…</button>`}
     <//>
-    ${own && html`<p class="hint">${shares.slice(0, sharesShown).join(" ")}${shares.length > sharesShown && " …"}</p>`}
+    ${own && html`<p class="hint">${shares.slice(0, sharesShown).join(" ")}${
+      shares.length > sharesShown && html` And ${count(shares.length - sharesShown)} more, which <code>${commandFor("get", of.name)}</code> shows.`}</p>`}
   </section>`
 }
 
@@ -173,6 +174,7 @@ export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause:
   return html`<section class="compact">
     <${Table} label="Over the limit" items=${top} columns=${columns} head=${html`<h2>Observing</h2><p>since ${clock(told - ms)}</p>`} />
     <p class="hint">It would have held back ${count(over)} of ${plural(requests, "request")}${why && `: ${why}`}.
+      ${sum(top.map((/** @type {any} */ t) => t.count)) < over && " Only those with the highest counts are listed."}
       ${(byCause.budget || byCause.share_budget) && " That count is for callers that do not wait. If they wait, a demand above the rate makes all others queue too."}</p>
     ${topShares && html`<${Table} label="Tenants over the limit" items=${topShares} columns=${[{...shareName, title: "Tenant"}, columns[1]]} />`}
   </section>`

@@ -98,7 +98,7 @@ function useOverview() {
   const offset = Math.max(0, Number.parseInt(from) || 0)
   const query = new URLSearchParams({
     search: q, template, sort: (sort.startsWith("-") ? "-" : "") + order, offset: String(offset), count: String(pageSize), brief: "true",
-    include_waiting: "true", ...attention ? {trouble: "1000"} : {},
+    include_waiting: "true", include_frozen: "true", ...attention ? {trouble: "1000"} : {},
   }).toString()
   const [state, setState] = useState({})
   const error = useAnswer(async wanted => {
@@ -123,9 +123,14 @@ export function Overview() {
     return html`${attention}<div class="head"><h1>Semaphores</h1><span class="actions"><${Actions} /></span></div><${Nothing} />`
   }
   const chosen = templates.find(t => t.pattern === template)
+  if (template && !chosen) {
+    return html`<${Empty} title="There is no template “${template}”" heading="h1"><a href=${link("")}>See all semaphores</a>.<//>`
+  }
+  const frozenOthers = chosen && !q ? found - chosen.semaphores : 0
   const grouped = !q && !template && templates.length > 0
   const head = html`<h1>Semaphores${template && html` of <${Name} of=${template} />`}</h1><p>
     ${count(chosen?.semaphores ?? total)} in all${!template && waiting > 0 && `, ${count(waiting)} waiting`}
+    ${frozenOthers > 0 && `, and ${plural(frozenOthers, "other paused name that matches", "other paused names that match")}`}
     ${grouped && found < total && `. ${plural(total - found, "semaphore is grouped under its template", "semaphores are grouped under their templates")}`}
     ${q && html`. ${plural(found, "has", "have")} “${q}” in the name`}</p>`
   return html`
@@ -319,11 +324,11 @@ const denialsMin = 10
  * @param {string[]} reported the semaphores and templates that denyingEverybody has found
  */
 const denyingPolicies = ({policies = new Map()}, reported) => [...policies.values()].flatMap(({name, results = []}) => results
-  .filter(({shadow, calls}) => !shadow && calls.deny >= denialsMin && calls.deny === sum(calls))
+  .filter(({shadow, calls, refused = 0}) => !shadow && sum(calls) >= denialsMin && (calls.deny ?? 0) + refused === sum(calls))
   .filter(({semaphores}) => semaphores.some(semaphore => !reported.includes(semaphore)))
   .slice(0, 1)
   .map(({calls, semaphores}) => ({
-    name, tag: "denies everybody", text: `It has denied all ${count(calls.deny)} requests for ${semaphores.join(", ")}.`,
+    name, tag: "denies everybody", text: `It has denied all ${count(sum(calls))} requests for ${semaphores.join(", ")}.`,
     to: toDecisions(name), toText: "See the policy",
   })))
 

@@ -11,7 +11,7 @@ import {
 } from "./rollout.js"
 import {link, route} from "./route.js"
 import {Table} from "./table.js"
-import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown} from "./ui.js"
+import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown, withCode} from "./ui.js"
 
 /**
  * Returns a policy's row in the list. The calls of shadows are not added, since they affect no request.
@@ -306,7 +306,7 @@ function Uploaded({file, name, busy, policy, version: v, deleted = [], error, se
   if (busy) return html`<article><h3>${file} is checked…</h3></article>`
   if (error) {
     return html`<article><h3><${Icon} of="bad" />${file} was refused</h3>
-      <p>${sentence(error.hint ?? error.message)}</p>
+      <p>${withCode(sentence(error.message.split(` (${error.stage}: got `)[0]))}</p>
       ${error.got && html`<${Pairs} of=${{Got: html`<code>${error.got}</code>`, Wanted: html`<code>${error.want}</code>`}} />`}</article>`
   }
   if (!v) return html`<article><h3><${Icon} of="done" />${file} is already a version of ${name}</h3></article>`

@@ -10,8 +10,8 @@ import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
 /** @typedef {{sha256: string, at: string, by?: string}} Version */
 /** @typedef {Record<string, number>} Tally */
 /**
- * @typedef {{sha256: string, semaphores: string[], shadow?: boolean, calls: Tally, failures?: Tally, seconds?: number}}
- * Result the counts of a version with one configuration
+ * @typedef {{sha256: string, semaphores: string[], used_by?: User[], shadow?: boolean, calls: Tally, refused?: number,
+ *   failures?: Tally, seconds?: number}} Result the counts of a version with one configuration
  */
 /**
  * @typedef {{name: string, versions: Version[], used_by: User[], results?: Result[], builtin?: object}}

@@ -1,10 +1,19 @@
 // Where one is: #/semaphores/db?sort=… The pages are found by the first part, filters stand behind the question mark.
 import {signal} from "@preact/signals"
 
+/** @param {string} text a name in an address, which somebody may have typed without escapes, as in #/semaphores/100% */
+function decode(text) {
+  try {
+    return decodeURIComponent(text)
+  } catch {
+    return text
+  }
+}
+
 const read = () => {
   const [path, query] = location.hash.slice(1).split("?")
-  const [page = "", name] = path.split("/").slice(1)
-  return {page, name: name && decodeURIComponent(name), query: Object.fromEntries(new URLSearchParams(query))}
+  const [page = "", ...name] = path.split("/").slice(1)
+  return {page, name: decode(name.join("/")) || undefined, query: Object.fromEntries(new URLSearchParams(query))}
 }
 
 export const route = signal(read())

@@ -300,7 +300,7 @@ const lineColumns = (name, numbered) => [
   },
 ]
 
-function Line({waiters, of: {name, definition, status: {available, blocked}}}) {
+function Line({waiters, of: {name, definition, status: {available, blocked, waiting}}}) {
   const {paused, share_by: by, budgets} = definition
   const columns = useMemo(() => lineColumns(name, !by), [name, by])
   const first = waiters[0]
@@ -313,7 +313,9 @@ function Line({waiters, of: {name, definition, status: {available, blocked}}}) {
   const head = html`<h2>Queue</h2><p>${by ? "by arrival, which is not the order of service" : html`<${Name} of=${first.holder} /> needs ${needs}`}</p>`
   const turn = `The ${by} with the fewest permits is next${budgets ? "; while a budget is short, they take turns by cost" : ""}.`
   return html`<section class="compact">
-    <${Table} label="Queue" items=${waiters} id=${w => w.id} columns=${columns} head=${head} />
+    <${Table} label="Queue" items=${waiters} id=${w => w.id} columns=${columns} head=${head}
+      foot=${waiting > waiters.length && html`<span>Only ${count(waiters.length)} of the ${count(waiting)} waiters are listed.
+        ${" "}To find another, search for its holder or id.</span>`} />
     <p class="hint">${by ? `${turn} Each has a queue of its own.`
       : "The first in the queue waits for all its permits, and those behind it wait too. So small requests never starve a large one."} Click a waiter to see why it waits.</p>
   </section>`

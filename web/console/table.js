@@ -55,7 +55,7 @@ export function Table({label, items, columns, id = item => item.name, order = ""
   }
   const total = paged?.total ?? rows.length
   const first = paged?.from ?? Math.min(from, Math.max(0, Math.ceil(rows.length / pageSize) - 1) * pageSize)
-  const last = Math.min(first + pageSize, total)
+  const last = Math.min(first + (paged ? rows.length : pageSize), total) // The server shortens a page of large items.
 
   const by = c => {
     const ways = c.down ? ["-" + c.title, c.title] : [c.title, "-" + c.title]
@@ -92,9 +92,9 @@ export function Table({label, items, columns, id = item => item.name, order = ""
       <thead role="rowgroup"><tr role="row">${columns.map(header)}</tr></thead>
       <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map(item => html`<${Row} key=${id(item)} ...${{item, columns}} />`)}</tbody>
     </table>
-    ${(foot || total > pageSize) && html`<div class="foot">${foot}
+    ${(foot || first > 0 || last < total) && html`<div class="foot">${foot}
       <span class="actions">
-        ${first > 0 && html`<button class="plain" onClick=${() => setFrom(first - pageSize)}>Previous</button>`}
+        ${first > 0 && html`<button class="plain" onClick=${() => setFrom(Math.max(0, first - pageSize))}>Previous</button>`}
         ${total > 1 && `${count(first + 1)}–${count(last)} of ${count(total)}`}
         ${last < total && html`<button class="plain" onClick=${() => setFrom(last)}>Next</button>`}
       </span>

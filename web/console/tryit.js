@@ -1,15 +1,23 @@
 // Try it: take a permit here, in another tab or from a program, and see who has which. Time flows down: the line, the slots, the past.
 import {signal} from "@preact/signals"
 import {useEffect, useState} from "preact/hooks"
+import {inForce} from "./limits.js"
 import {client, heldSince, may, permitsOf, useTopic} from "./live.js"
+import {limitMax} from "./rates.js"
+import {toSemaphore} from "./route.js"
 import {shellQuote} from "./syntax.js"
-import {clock, Copy, Empty, html, Name, Pairs, plural, span} from "./ui.js"
+import {clock, Copy, count, Empty, html, Name, Pairs, plural, sentence, span} from "./ui.js"
 
 const semaphore = "playground"
 const limit = 3
-const tabName = "Browser tab"
+const anyTab = "Browser tab"
+/** The suffix tells this tab's waiters and past holds from those of other tabs. */
+const thisTab = `${anyTab} ${Math.random().toString(36).slice(2, 8)}`
+const waitersShown = 6
+const slotsShown = 6
 
-const mine = signal([]) // requests of this tab: {key, stop, ahead, turn, lease, error}. It keeps its leases also while it shows other pages
+const mine = signal([]) // requests of this tab: {key, stop, ahead, turn, lease}. It keeps its leases also while it shows other pages
+const mishap = signal(/** @type {{title: string, text: string} | null} */ (null)) // why a request failed, or a lease was lost
 const past = signal([]) // {slot, holder, from, to} that have ended since this page was opened
 let held = new Map() // of the holds that were there before: those that are not any more have ended
 
@@ -19,19 +27,22 @@ const drop = key => mine.value = mine.value.filter(r => r.key !== key)
 async function take() {
   const key = Symbol()
   const stop = new AbortController()
-  mine.value = [...mine.value.filter(r => !r.error), {key, stop}]
+  mine.value = [...mine.value, {key, stop}]
+  mishap.value = null
   try {
     const onWaiting = ({ahead, expected}) => change(key, {ahead, turn: expected && Date.now() + expected})
-    const lease = await client.acquire(semaphore, {limit, holder: tabName, signal: stop.signal, onWaiting})
+    const lease = await client.acquire(semaphore, {limit, holder: thisTab, signal: stop.signal, onWaiting})
     change(key, {lease})
     lease.signal.addEventListener("abort", () => {
       const {reason} = lease.signal
-      if (reason?.name === "LostError") change(key, {lease: null, error: reason.message})
-      else drop(key)
+      drop(key)
+      if (reason?.name !== "LostError") return
+      mishap.value = {title: "Your permit is gone.", text: sentence(reason.message)}
+      give({lease}) // A revoked lease keeps its permit until it is released.
     })
   } catch (error) {
-    if (stop.signal.aborted) drop(key)
-    else change(key, {error: error.detail ?? error.message})
+    drop(key)
+    if (!stop.signal.aborted) mishap.value = {title: "No permit.", text: sentence(error.detail ?? error.message)}
   }
 }
 
@@ -62,30 +73,34 @@ export function TryIt() {
       Your token cannot take permits. Ask for one with the scope “lease”.<//>`
   }
   const waiters = [...state.waiters?.values() ?? []].sort((a, b) => a.ahead - b.ahead)
-  const {definition, status} = state.semaphores?.get(semaphore) ?? {definition: {limit}, status: {available: limit}}
+  const {definition, status} = inForce(state.semaphores?.get(semaphore) ?? {definition: {limit}, status: {available: limit}})
   const own = mine.value.filter(r => r.lease).map(r => r.lease)
   const last = mine.value.at(-1)
   const blind = Boolean(state.error) // The token may take permits, but not see who else does.
-  const asked = last && !last.error
   return html`<div class="try">
     <section>
       <h1>Try it</h1>
-      <p class="answer" role="status"><${Answer} ...${{own, last, blind, waiting: waiters.length, free: status.available, all: definition.limit}} /></p>
+      <p class="answer" role="status">${mishap.value && html`<b class="warn">${mishap.value.title}</b> ${mishap.value.text}<br />`}
+        <${Answer} ...${{own, last, blind, waiting: status.waiting, free: status.available, all: definition.limit}} /></p>
       <div class="buttons">
-        <button class="main large" onClick=${() => asked ? give(last) : take()}>
-          ${!asked ? "Take a permit" : last.lease ? "Release my permit" : "Leave the queue"}</button>
-        ${asked && html`<button class="large" onClick=${take}>Take another</button>`}
+        <button class="main large" onClick=${() => last ? give(last) : take()}>
+          ${!last ? "Take a permit" : last.lease ? "Release my permit" : "Leave the queue"}</button>
+        ${last && html`<button class="large" onClick=${take}>Take another</button>`}
         <p>Open this page in <a href=${location.href} target="_blank">another tab</a>, then close one. Its permit goes to the next in the queue.</p>
       </div>
       ${blind ? html`<p class="hint">To see the holders and the queue, you need the scope “read” for ${semaphore}.</p>` : html`<div class="in-line"><h2>Queue</h2>
         ${waiters.length === 0 && html`<p>nobody</p>`}
-        <ol>${waiters.slice(0, 6).map(w => html`<li key=${w.id}><b>${w.ahead + 1}</b> <${Who} of=${w.holder} />
-          ${" "}<small>waits ${span(time - w.told + w.waited_ms)}</small></li>`)}</ol>
+        <ol>${waiters.slice(0, waitersShown).map(w => html`<li key=${w.id}><b>${w.ahead + 1}</b> <${Who} of=${w.holder} />
+          ${" "}<small>waits ${span(time - w.told + w.waited_ms)}</small></li>`)}
+          ${status.waiting > waitersShown && html`<li>
+            <a href=${toSemaphore(semaphore)}>and ${count(status.waiting - waitersShown)} more</a></li>`}</ol>
       </div>
       <div class="flow">
-        ${Array.from({length: Math.min(definition.limit, 6)}, (_, slot) => html`<${Slot} key=${slot} ...${{slot, time, leases, own}} />`)}
+        ${Array.from({length: Math.min(definition.limit, slotsShown)}, (_, slot) => html`<${Slot} key=${slot} ...${{slot, time, leases, own}} />`)}
         <ol class="times" aria-hidden="true"><li>now</li><li>1 min ago</li><li>2 min ago</li></ol>
-      </div>`}
+      </div>
+      ${definition.limit > slotsShown && html`<p class="hint">These are the first ${slotsShown} slots.
+        ${" "}<a href=${toSemaphore(semaphore)}>See all holders</a>.</p>`}`}
     </section>
     <aside>
       <h2>Your lease</h2>
@@ -103,18 +118,17 @@ export function TryIt() {
 }
 
 function Answer({own, last, blind, free, all, waiting}) {
-  if (last?.error) return html`<b>No permit.</b> ${last.error}`
   if (last && !last.lease) {
     if (last.ahead === undefined) return "Asking…"
     return html`<b>You wait.</b> ${last.ahead ? `${plural(last.ahead, "request is", "requests are")} ahead of yours.` : "You are the next."}
       ${last.turn && ` It should be your turn at about ${clock(last.turn)}.`}`
   }
-  const rest = blind ? "" : free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
+  const rest = blind || all === limitMax ? "" : free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
     : `All ${all} permits are taken${waiting ? `, and ${plural(waiting, "waits", "wait")}` : ""}.`
   return own.length ? html`<b>You hold slot ${own.flatMap(lease => lease.slots).join(" and ")}.</b> ${rest}` : html`<b>${rest || "You hold no permit."}</b>`
 }
 
-const Who = ({of}) => html`<${Name} of=${of === tabName ? "Another tab" : of} />`
+const Who = ({of}) => html`<${Name} of=${of === thisTab ? "This tab" : of.startsWith(anyTab) ? "Another tab" : of} />`
 
 const headSpace = 128 // px of a block before time begins to flow
 const perSecond = 128 / 60
@@ -129,8 +143,8 @@ function Slot({slot, time, leases, own}) {
     ${!lease && html`<div class="hold nobody" style=${px(0, headSpace)}><small>Slot ${slot}</small><strong>Free</strong></div>`}
     ${lease && html`<div key=${lease.id} class="hold ${ours ? "own" : ""}" style=${px(0, down(heldSince(lease)))}>
       <small>Slot ${slot}</small>${ours && html`<${Ring} lease=${ours} />`}
-      <strong>${ours ? "This tab" : html`<${Who} of=${lease.holder} />`}</strong>
-      <small>held ${span(time - heldSince(lease))}</small></div>`}
+      <strong><${Who} of=${lease.holder} /></strong>
+      <small>held ${span(time - heldSince(lease))}${lease.revoked && ", revoked"}</small></div>`}
     ${past.value.filter(hold => hold.slot === slot).map(({holder, from, to}) => html`
       <div key=${from} class="hold ended" style=${px(down(to) + 4, down(from))}><small><${Who} of=${holder} /></small></div>`)}
   </div>`

@@ -308,7 +308,7 @@ func TestAnOperatorPutsAPolicyToWorkStepByStep(t *testing.T) {
 	v.waitForText("There is no policy yet")
 	v.dropFile(abs(t, "../web.go"))
 	v.click("Upload")
-	v.waitForText("web.go was refused", "Upload the .wasm file itself")
+	v.waitForText("web.go was refused", "upload the .wasm file itself")
 	v.dropFile(abs(t, "../../policies/guests/c/gold.wasm"))
 	v.click("Upload")
 	v.waitForText("is stored", "a call", "It is not bound")
