@@ -56,7 +56,7 @@ func fieldSamples(place string) map[string]fieldSample {
 		},
 		"stay": {
 			json: message{"key": "k", "stay": "7s"},
-			inGo: &client.Request{Key: "k", Stay: 7 * time.Second},
+			inGo: &client.Request{Key: "k", TakeOver: true, Stay: 7 * time.Second},
 			effect: func(a *acquire) {
 				a.Key = "k"
 				a.Stay = 7 * time.Second
@@ -111,7 +111,7 @@ func fieldSamples(place string) map[string]fieldSample {
 		},
 		"key": {
 			json:   message{"key": "k"},
-			inGo:   &client.Request{Key: "k"},
+			inGo:   &client.Request{Key: "k", TakeOver: true},
 			effect: func(a *acquire) { a.Key = "k" },
 		},
 		"attributes": {
@@ -156,7 +156,7 @@ func fieldSamples(place string) map[string]fieldSample {
 		},
 		"exclusive_key": {
 			json: message{"key": "k", "call": "c", "attempt": 3, "exclusive_key": true},
-			inGo: &client.Request{Key: "k", ExclusiveKey: true},
+			inGo: &client.Request{Key: "k"},
 			effect: func(a *acquire) {
 				call(a)
 				a.ExclusiveKey = true
@@ -321,6 +321,7 @@ func TestEveryFieldOfARequestArrivesFromTheGoClient(t *testing.T) {
 			return errorOf(c.Acquire(t.Context(), "db", r))
 		}},
 		{"Consume", api.ConsumeMessage{}, func(r client.Request) error {
+			r.TakeOver = false // A consume has no exclusive key anyway.
 			return errorOf(c.Consume(t.Context(), "db", r))
 		}},
 		{"Grant", api.AcquireRequest{}, func(r client.Request) error { return errorOf(c.Grant(t.Context(), "db", r)) }},

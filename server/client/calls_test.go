@@ -344,6 +344,7 @@ func TestACancelDoesNotFreeALeaseThatItsCallTookFromAnother(t *testing.T) {
 		w.stall("c", "ben", 5*time.Second)
 
 		job.Timeout = time.Second
+		job.TakeOver = true
 		w.acquireExpectingUnavailable(ben, "db", job)
 		acquire(w.t, w.operator, "db", client.Request{})
 

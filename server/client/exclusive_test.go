@@ -9,10 +9,9 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/internal/callopt"
 )
 
-// With ExclusiveKey, a second call with the same key may take the lease over only if its holder is gone.
+// A second call with the same key may take the lease over only if its holder is gone.
 // These tests run in the simulated cluster of world_test.go, with the servers a, b and c. Anna holds the lease, and Ben
 // wants it. w.reset breaks a client's connections, w.cut holds up traffic one way, and w.separate both ways.
 
@@ -44,7 +43,7 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				request := client.Request{Limit: 2, TTL: time.Minute, Key: "k", ExclusiveKey: true, Wait: time.Minute}
+				request := client.Request{Limit: 2, TTL: time.Minute, Key: "k", Wait: time.Minute}
 				first := acquire(w.t, w.client("anna", "a,b,c", nil), "db", request)
 				// The fault falls between Ben's first two attempts. An attempt under way could still reach the leader,
 				// and rightly start the 3 s that Anna has to come back.
@@ -64,7 +63,7 @@ func TestALiveHolderKeepsItsExclusiveKey(t *testing.T) {
 func TestALeaseOutlastsAResetWhileTheOtherServerIsFrozen(t *testing.T) {
 	t.Parallel()
 	for name, request := range map[string]client.Request{
-		"an exclusive key": {Limit: 1, Key: "k", ExclusiveKey: true, Wait: 20 * time.Second},
+		"an exclusive key": {Limit: 1, Key: "k", Wait: 20 * time.Second},
 		"a short TTL":      {Limit: 1, TTL: 3 * time.Second, Wait: 20 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +89,7 @@ func TestTheLateReleaseOfAFormerHolderLeavesItsSuccessorAlone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				request := client.Request{Limit: 1, Key: "k", ExclusiveKey: true, Wait: time.Minute}
+				request := client.Request{Limit: 1, Key: "k", Wait: time.Minute}
 				first := acquire(w.t, w.client("anna", "a", nil), "db", request)
 				w.reset("anna")
 				time.Sleep(latency + time.Millisecond) // The server learns of it.
@@ -116,7 +115,7 @@ func TestTheLateReleaseOfAFormerHolderLeavesItsSuccessorAlone(t *testing.T) {
 // This is what permitd run does if it gets SIGTERM while it waits for its permits.
 func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 	t.Parallel()
-	request := client.Request{Limit: 1, TTL: time.Hour, Key: "k", ExclusiveKey: true, Wait: time.Minute}
+	request := client.Request{Limit: 1, TTL: time.Hour, Key: "k", Wait: time.Minute}
 	inWorld(t, func(w *world) {
 		replacement := w.connected("anna", "b")
 		// Each round is interrupted later, from before the request reaches a server until after the grant has arrived.
@@ -126,7 +125,7 @@ func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 			request.Key = name
 			first := w.connected("anna", "a")
 			ctx, interrupt := context.WithCancelCause(w.t.Context())
-			time.AfterFunc(delay, func() { interrupt(callopt.ErrUnfinished) })
+			time.AfterFunc(delay, func() { interrupt(nil) })
 			_, err := first.Acquire(ctx, name, request)
 			granted = err == nil
 			<-ctx.Done()
@@ -140,4 +139,35 @@ func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 			w.must(nil, lease.Release())
 		}
 	})
+}
+
+func TestOnlyANormalReleaseKeepsTheKeyTaken(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		end      func(l *client.Lease, cancel func())
+		wantFree bool
+	}{
+		"a release":           {func(*client.Lease, func()) {}, false},
+		"a cancel afterwards": {func(l *client.Lease, cancel func()) { _ = l.Release(); cancel() }, false},
+		"a cancel":            {func(_ *client.Lease, cancel func()) { cancel() }, true},
+		"a failure":           {func(l *client.Lease, _ func()) { l.MarkUnfinished() }, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				anna := w.client("anna", "a", nil)
+				job := client.Request{Limit: 1, Key: "k"}
+				ctx, cancel := context.WithCancel(w.t.Context())
+				defer cancel()
+				lease, err := anna.Acquire(ctx, "db", job)
+				w.must(nil, err)
+
+				test.end(lease, cancel)
+				w.must(nil, lease.Release())
+
+				if _, err := anna.Acquire(w.t.Context(), "db", job); (err == nil) != test.wantFree {
+					w.t.Errorf("the next call: got %v, want a lease: %v", err, test.wantFree)
+				}
+			})
+		})
+	}
 }

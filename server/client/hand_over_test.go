@@ -61,10 +61,8 @@ func TestAGrantIsUndoneIfTheCallEndsBeforeTheHandOver(t *testing.T) {
 
 func TestALeaseThatWasHandedOverIsUndoneOnlyIfItIsDeclaredUnused(t *testing.T) {
 	for cause, want := range map[error]string{
-		context.Canceled:      "release -1",
-		callopt.ErrUnfinished: "release -1",
-		callopt.ErrUnused:     "cancel undo job, release -1",
-		errors.Join(callopt.ErrUnused, callopt.ErrUnfinished): "cancel undo job, release -1",
+		context.Canceled:  "release -1",
+		callopt.ErrUnused: "cancel undo job, release -1",
 	} {
 		s := newScript(t)
 		l := s.grantedButUnused()

@@ -38,8 +38,8 @@ func (l *Lease) spareTime(t time.Duration) time.Duration { return l.trustedUntil
 // timeouts. The caller holds channel.mu.
 func (l *Lease) newServerTimeout(t time.Duration) time.Duration {
 	switch {
-	// A holder with ExclusiveKey cannot wait, because another call can take its key 3 s after a disconnect.
-	case l.state == stateHeld && !l.request.ExclusiveKey:
+	// A holder with an exclusive key cannot wait, because another call can take its key 3 s after a disconnect.
+	case l.state == stateHeld && !l.hasExclusiveKey():
 		return min(l.spareTime(t)/4*3, newServerTimeoutMax)
 	case l.state == stateRequesting && l.place != "": // The request has a place in the queue.
 		return waiterServerTimeout
@@ -113,7 +113,7 @@ func (ch *channel) holderDelayLeft() time.Duration {
 	defer ch.mu.Unlock()
 	delay := holderDelayFactor * ch.reconnectAfter
 	for _, l := range ch.leases {
-		if l.state != stateHeld || l.request.ExclusiveKey {
+		if l.state != stateHeld || l.hasExclusiveKey() {
 			return 0
 		}
 		spareAfterDial := l.spareTime(ch.drainingAt) - newServerTimeoutMax

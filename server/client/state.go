@@ -162,7 +162,7 @@ func (ch *channel) releaseLate(l *Lease) {
 	}
 	// The client trusts a lease for at most graceMax without a connection, but the server may keep it for its whole
 	// TTL. If the caller chose the key, though, another process may have the lease by now.
-	hasRandomKey := l.callID != "" && l.request.Key == l.callID
+	hasRandomKey := l.callID != "" && !l.hasProgramsKey()
 	mayStillBeHeld := l.lostOnDisconnect || (l.ttl() > graceMax && hasRandomKey)
 	hasUsage := len(l.usage.Used) > 0 || l.usage.Backoff != ""
 	if !mayStillBeHeld && !hasUsage {
@@ -177,10 +177,10 @@ func (ch *channel) releaseLate(l *Lease) {
 		cancel: l.cancel,
 		done:   make(chan struct{}),
 		request: Request{
-			Wait:         max(cleanupTime, l.ttl()), // The release is repeated for this long.
-			Key:          l.request.Key,
-			ExclusiveKey: l.request.ExclusiveKey,
+			Wait: max(cleanupTime, l.ttl()), // The release is repeated for this long.
+			Key:  l.request.Key,
 		},
+		unfinished:    l.unfinished,
 		state:         stateReleasingLate,
 		renewalsEnded: true,
 		trustedUntil:  never,

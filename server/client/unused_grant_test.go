@@ -66,7 +66,7 @@ func TestALeaseThatACommandDeclaresUnusedIsUndone(t *testing.T) {
 	addr := start(t).addr
 	c := connect(t, addr)
 	ctx, cancel := context.WithCancelCause(t.Context())
-	_, err := c.Acquire(ctx, "db", client.Request{Limit: 1, Key: "job", ExclusiveKey: true})
+	_, err := c.Acquire(ctx, "db", client.Request{Limit: 1, Key: "job"})
 	testenv.NoError(t, err)
 
 	cancel(callopt.ErrUnused)

@@ -62,8 +62,16 @@ export interface Request {
   holder?: string
   /** A head start in line of 10 s each, -100 to 100. Default: 0. */
   priority?: number
-  /** Names the request: asking again with it, on any machine, is the same request. Default: random. */
+  /**
+   * Names the request. A second acquire with this key waits while this one waits or holds, and fails with key_in_use when its wait
+   * is over. It continues the request once this call has been disconnected for 3 s. Default: random.
+   */
   key?: string
+  /**
+   * Continues the request with the same key immediately, even while its caller still works. Any later call can take over from this
+   * one in turn. It needs a key.
+   */
+  takeOver?: boolean
   /** Takes up the place in line that an earlier refusal names. */
   place?: string
   /** For the semaphore's policy, and its share_by. */
@@ -81,7 +89,7 @@ export interface Request {
 }
 
 /** What consume takes. Neither peek nor refill can be combined with wait or cost. */
-export interface ConsumeRequest extends Omit<Request, "releaseOnDisconnect" | "perUser"> {
+export interface ConsumeRequest extends Omit<Request, "releaseOnDisconnect" | "perUser" | "takeOver"> {
   /** Only returns the balances, even if they are 0. It charges nothing, creates no semaphore and replaces no rate. */
   peek?: boolean
   /**
@@ -183,6 +191,11 @@ export class Lease implements AsyncDisposable {
   settle(used: Record<string, number>): void
   /** Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say. */
   backoff(pause: Duration): void
+  /**
+   * Notes that the work has failed, as an error in holding or an aborted signal does. After the release, another call with the same
+   * key then gets a new lease instead of lease_released.
+   */
+  markUnfinished(): void
   /**
    * Gives the permits back and waits until the server has confirmed it, for up to five seconds. It fails with a LostError if the
    * lease was lost before, so that the work was not protected until its end. Without an answer, the error has the kind unconfirmed.

@@ -83,13 +83,14 @@ function actor({tell, append, read, describe}) {
     })
   }
   const acquire = async order => {
-    const {client, as, semaphore, request: {supersede_holders: supersedeHolders, release_on_disconnect: releaseOnDisconnect, ...request} = {}} = order
+    const {client, as, semaphore, request: {supersede_holders: supersedeHolders, release_on_disconnect: releaseOnDisconnect, ...rest} = {}} = order
+    const {take_over: takeOver, ...request} = rest
     const wait = asked[as] = new AbortController()
     const onWaiting = ({error, aheadTotal, ...how}) =>
       tell(error ? {as, is: "unreachable", detail: describe(error)} : {as, is: "waiting", ahead_total: aheadTotal, ...how})
     try {
       if (clients[client] instanceof Error) throw clients[client]
-      const options = {...request, supersedeHolders, releaseOnDisconnect, signal: wait.signal, onWaiting}
+      const options = {...request, supersedeHolders, releaseOnDisconnect, takeOver, signal: wait.signal, onWaiting}
       if (order.withhold) await withhold(clients[client], semaphore, options)
       else await hold(await clients[client].acquire(semaphore, options), order)
     } catch (error) {
@@ -129,6 +130,10 @@ function actor({tell, append, read, describe}) {
       } catch (error) {
         fail(as, error)
       }
+    },
+    fail: ({as}) => {
+      asked[as].lease.markUnfinished()
+      asked[as].end()
     },
     release: ({as}) => asked[as].end(),
     close: ({client, as}) => clients[client].close().then(() => tell({as, is: "closed"})),

@@ -223,6 +223,9 @@ def obey(order, kind):
                 tell(order["as"], "succeeded")
             except RuntimeError as error:
                 tell(order["as"], "failed", detail=str(error))
+        case "fail":
+            asked[order["as"]].lease.mark_unfinished()
+            asked[order["as"]].end.set()
         case "release":
             asked[order["as"]].end.set()
 

@@ -78,6 +78,10 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			} else {
 				o.report(event{Is: "succeeded"})
 			}
+		case "fail":
+			lease := <-j.lease
+			lease.MarkUnfinished()
+			j.release()
 		case "release":
 			j.release()
 		case "close":
@@ -146,7 +150,8 @@ func (o order) nest(from *client.Client) {
 func (r request) forGo() client.Request {
 	duration := func(text, fallback string) time.Duration { return must(time.ParseDuration(cmp.Or(text, fallback))) }
 	converted := client.Request{
-		Limit: r.Limit, Rate: r.Rate, Peek: r.Peek, Key: r.Key, Attributes: r.Attributes, Cost: r.Cost,
+		Limit: r.Limit, Rate: r.Rate, Peek: r.Peek, Key: r.Key, TakeOver: r.TakeOver,
+		Attributes: r.Attributes, Cost: r.Cost,
 		Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, ReleaseOnDisconnect: r.ReleaseOnDisconnect,
 		Wait:    cmp.Or(duration(r.Wait, "24h"), client.NoWait),
 		Stay:    duration(r.Stay, "0"),

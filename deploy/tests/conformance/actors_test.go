@@ -80,6 +80,7 @@ type request struct {
 	Stay       string            `json:"stay,omitempty"`
 	TTL        string            `json:"ttl,omitempty"`
 	Key        string            `json:"key,omitempty"`
+	TakeOver   bool              `json:"take_over,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`
 	Cost       map[string]int64  `json:"cost,omitempty"`
 

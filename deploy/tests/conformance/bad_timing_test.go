@@ -32,7 +32,7 @@ func ignoreDisplacedRelease(t *testing.T, a *actor) {
 	s := start(t, "--data", ":memory:")
 	url, moved := s.delayLossUntilRelease()
 	a.connect("anna", url, "")
-	shared := request{Limit: 1, Key: "job-1", TTL: anHour}
+	shared := request{Limit: 1, Key: "job-1", TakeOver: true, TTL: anHour}
 	first := a.request("anna", "gpu", shared)
 	first.expect("granted")
 

@@ -128,11 +128,12 @@ func (p *randomProgram) anyCall() *randomCall { return p.calls[p.random.IntN(len
 
 func (p *randomProgram) acquire(from, key string) {
 	r := request{Limit: programLimit, TTL: anHour, Key: key}
+	r.TakeOver = key != "" && p.random.IntN(3) > 0
 	if p.random.IntN(5) == 0 {
 		r.Timeout = fmt.Sprint(1+p.random.Int64N(5*programLatency.Milliseconds()), "ms")
 	}
 	call := &randomCall{ask: p.actor.request(from, "gpu", r), client: from, key: key}
-	p.t.Logf("call %s: %s acquires with the key %q and the timeout %q", call.as, from, key, r.Timeout)
+	p.t.Logf("call %s: %s acquires %+v", call.as, from, r)
 	p.calls = append(p.calls, call)
 	p.callsByKey[key]++
 }
@@ -230,7 +231,7 @@ func (p *randomProgram) releaseAbandonedKeys() {
 			continue
 		}
 		delete(p.abandonedKeys, key)
-		same := client.Request{Limit: programLimit, TTL: time.Hour, Key: key, Wait: client.NoWait}
+		same := client.Request{Limit: programLimit, TTL: time.Hour, Key: key, TakeOver: true, Wait: client.NoWait}
 		// A refusal means that the key has no lease.
 		if lease, err := p.server.Acquire(p.t.Context(), "gpu", same); err == nil {
 			p.t.Logf("the test releases %s of %s: %v", lease.ID, key, lease.Release())

@@ -184,11 +184,23 @@ const cases = {
     await assert.rejects(permits.holding("gpu", lease => lose(lease).then(() => JSON.parse("{"))), SyntaxError)
   },
 
+  async testWorkThatFailsOrIsAbortedFreesItsKey() {
+    const job = {limit: 1, key: "job", wait: 0}
+    await assert.rejects(permits.holding("gpu", job, () => JSON.parse("{")), SyntaxError)
+    const caller = new AbortController()
+    await permits.holding("gpu", {...job, signal: caller.signal}, () => caller.abort())
+    const finished = await permits.acquire("gpu", job)
+    finished.signal.onabort = () => finished.release() // The release aborts the signal, which is no interruption.
+    await finished.release()
+
+    await assert.rejects(permits.acquire("gpu", job), {kind: "lease_released"})
+  },
+
   async testAReleaseAtTheLossLeavesTheLeaseToItsNewHolder() {
     const first = await permits.acquire("gpu", {limit: 1, key: "job"})
     first.signal.onabort = () => first.release() // Node would end the process if this were rejected.
     const aborted = once(first.signal, "abort")
-    const second = await new Permitd(url, {token}).acquire("gpu", {limit: 1, key: "job"})
+    const second = await new Permitd(url, {token}).acquire("gpu", {limit: 1, key: "job", takeOver: true})
     await aborted
     await assert.rejects(first.release(), {reason: "moved"})
     await assert.rejects(permits.acquire("gpu", {wait: 0}), {kind: "no_permit"})

@@ -772,7 +772,7 @@ async def test_one_holding_serves_many_tasks_and_generators():
 
     with check.assertRaisesRegex(permitd.LostError, "moved"):
         async with async_permits.holding("two", key="job"):
-            await asyncio.to_thread(permits.acquire, "two", key="job")
+            await asyncio.to_thread(permits.acquire, "two", key="job", take_over=True)
             await asyncio.Event().wait()
 
 
@@ -874,6 +874,47 @@ def test_whatever_on_waiting_raises_harms_no_lease():
             on_waiting = mock.Mock(side_effect=error)
             check.assertRaises(permitd.NoPermit, permits.acquire, "gpu", wait=0.3, on_waiting=on_waiting)
             on_waiting.assert_called()
+
+
+def test_a_cell_that_runs_again_takes_its_own_key_over() -> None:
+    job = {"limit": 1, "key": "job", "wait": 60}
+    first = permits.acquire("gpu", **job)
+    second = permits.acquire("gpu", **job)
+    third = permitd.Client(URL, token=TOKEN).acquire("gpu", **job)  # A cell may also make a new client.
+
+    for earlier in (first, second):
+        check.assertRaisesRegex(permitd.LostError, "moved", earlier.release)
+    with check.assertRaisesRegex(permitd.Problem, "key_in_use"):
+        in_thread(lambda: permits.acquire("gpu", limit=1, key="job", wait=0))
+    check.assertEqual(held_ids(), {third.id})
+    third.release()
+
+
+async def test_a_blocking_call_takes_over_the_key_of_a_finished_task_only() -> None:
+    async def cell(wait: int) -> permitd.Lease:
+        return permits.acquire("gpu", limit=2, key="job", wait=wait)
+
+    await asyncio.create_task(cell(60))
+    with await cell(60):
+        with check.assertRaisesRegex(RuntimeError, "AsyncClient"):
+            await asyncio.create_task(cell(60))
+        with check.assertRaisesRegex(permitd.Problem, "key_in_use"):
+            await asyncio.create_task(cell(0))
+
+
+async def test_a_block_that_fails_or_is_cancelled_frees_its_key() -> None:
+    job = {"limit": 1, "key": "job", "wait": 0}
+    with check.assertRaises(ValueError), permits.acquire("gpu", **job):
+        raise ValueError
+    with check.assertRaises(ValueError), permits.holding("gpu", **job):
+        raise ValueError
+    with check.assertRaises(asyncio.CancelledError):
+        async with async_permits.acquire("gpu", **job):
+            raise asyncio.CancelledError
+    with permits.acquire("gpu", **job):
+        pass
+
+    check.assertRaisesRegex(permitd.Problem, "lease_released", permits.acquire, "gpu", **job)
 
 
 # In the next two cases, the key would get lease_released unless the grant was undone.

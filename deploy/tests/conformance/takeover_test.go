@@ -24,7 +24,7 @@ func reportTakeoverDuringRelease(t *testing.T, a *actor) {
 	a.order(order{Do: "release", As: first.as})
 	l.awaitStalled(t, releaseSizeMin)
 
-	second := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1, Key: "job-1"}))
+	second := must(s.Acquire(t.Context(), "gpu", client.Request{Limit: 1, Key: "job-1", TakeOver: true}))
 	l.awaitSent(t, 1, "lost")
 	l.deliver()
 	first.isLostAs("moved")

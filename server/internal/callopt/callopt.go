@@ -7,10 +7,6 @@ import (
 	"errors"
 )
 
-// ErrUnfinished is the cause with which to cancel the context of Acquire if the work was interrupted. If the lease has
-// an exclusive key, its release then frees that key for another attempt.
-var ErrUnfinished = errors.New("the work was interrupted")
-
 // ErrUnused is the cause with which to cancel the context of Acquire if no work will begin, although Acquire may
 // already have returned a lease. The release of that lease then also undoes its grant.
 var ErrUnused = errors.New("the work was given up before it began")

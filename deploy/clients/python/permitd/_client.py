@@ -89,6 +89,12 @@ class _Held:
             raise ValueError(f"a backoff must not be negative: {pause!r}")
         self._note(backoff=duration(seconds(pause)))
 
+    def mark_unfinished(self) -> None:
+        """Notes that the work has failed, as an exception in the lease's block does. After the release, another call with
+        the same key then gets a new lease instead of lease_released."""
+        if not self._asked.releasing:
+            self._asked.unfinished = True
+
     def _note(self, **fields: object) -> None:
         # A limiter releases through the channel, which leaves the block alone. The program cannot foresee that, or a loss.
         if self._block.released and not self.lost:
@@ -127,6 +133,7 @@ class AsyncLease(_Held):
             task = asyncio.current_task()
         except BaseException:
             if self._block.claim():
+                self.mark_unfinished()
                 self._abandon()
             raise
         assert task is not None
@@ -151,6 +158,8 @@ class AsyncLease(_Held):
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self._asked.on_lost = None
+        if kind:
+            self.mark_unfinished()
         if self._interrupted and self._undo_interrupt() and kind is asyncio.CancelledError:
             error = None
         try:
@@ -329,12 +338,15 @@ class Lease(_Held):
             self._block.enter()
         except BaseException:
             if self._block.claim():
+                self.mark_unfinished()
                 self._abandon()
             raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
+            if kind:
+                self.mark_unfinished()
             self.release()
         except BaseException as failure:
             self._abandon()

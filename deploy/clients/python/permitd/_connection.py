@@ -67,7 +67,7 @@ class Listener(Protocol):
         """Returns how long after time the most urgent request or lease can wait for a welcome."""
 
     def only_holds(self) -> bool:
-        """Whether no call or release waits for a server."""
+        """Whether no call, release or exclusive key waits for a server."""
 
     def only_releases(self) -> bool:
         """Whether a release is unanswered, and the client holds and awaits nothing else."""

@@ -20,7 +20,8 @@ def patience(a: Asked, time: float) -> float:
     if a.releasing:
         return 0
     if a.granted:
-        return min((a.until - time) * 3 / 4, PATIENCE_MAX)
+        # Another call can take an exclusive key 3 s after a disconnect, so its holder cannot wait.
+        return 0 if a.has_exclusive_key else min((a.until - time) * 3 / 4, PATIENCE_MAX)
     return WAITER_PATIENCE if a.message.get("place") else 0
 
 

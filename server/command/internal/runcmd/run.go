@@ -253,7 +253,6 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 		r.request.NestedIn = "none"
 	}
 	r.request.Holder = cmp.Or(r.request.Holder, os.Getenv("PERMITD_HOLDER"), defaultHolder(spec.Args[0]))
-	r.request.ExclusiveKey = r.request.Key != ""
 	r.request.StopGrace = r.stopGrace
 	c, err := r.NewClient()
 	if err != nil {
@@ -266,10 +265,6 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 	defer cancel(nil)
 
 	lease, err := r.waitForPermits(ctx, c, semaphore, signals, cmd.ErrOrStderr())
-	if errors.Is(err, signalError(syscall.SIGTERM)) {
-		// The grant may just have arrived. Even if it cannot be undone, its release must free --key for another run.
-		cancel(errors.Join(callopt.ErrUnused, callopt.ErrUnfinished))
-	}
 	if err != nil {
 		cli.ExplainUnknownName(ctx, cmd, c, &r.request, err)
 		cancel(callopt.ErrUnused)
@@ -279,7 +274,7 @@ func (r *runOptions) acquireAndExecute(cmd *cobra.Command, semaphore string, nam
 	r.warnOfShortGrace(cmd, ttlOf(lease))
 	end, result := r.execute(cmd, c, lease, names, spec, signals)
 	if end.unfinished {
-		cancel(callopt.ErrUnfinished)
+		lease.MarkUnfinished()
 	}
 	err = r.release(lease, end, signals, cmd.ErrOrStderr())
 	// Close is skipped after a failed release, because it would wait for a silent server again.
@@ -325,7 +320,7 @@ func (r *runOptions) execute(
 	if r.onLost == "term" && !r.request.ReleaseOnDisconnect {
 		spec.Grace = r.stopGrace
 	}
-	if r.request.ExclusiveKey {
+	if r.request.Key != "" {
 		spec.Grace = min(spec.Grace, keyedGraceMax)
 	}
 	if r.onLost != "ignore" {

@@ -73,7 +73,8 @@ final class Actor {
             String stay,
             String timeout,
             boolean releaseOnDisconnect,
-            String key) {}
+            String key,
+            boolean takeOver) {}
 
     private final Order order;
     private final Thread thread;
@@ -120,6 +121,10 @@ final class Actor {
                 tell(order, "released", Map.of());
             }
             case "cancel" -> job.thread.interrupt();
+            case "fail" -> {
+                job.lease.markUnfinished();
+                job.release.countDown();
+            }
             case "release" -> job.release.countDown();
             case "shrink" -> new Thread(() -> job.shrink(order.count)).start();
             case "settle" -> {
@@ -339,6 +344,7 @@ final class Actor {
         r = o.timeout == null ? r : r.timeout(duration(o.timeout));
         r = o.releaseOnDisconnect ? r.releaseOnDisconnect() : r;
         r = o.key == null ? r : r.key(o.key);
+        r = o.takeOver ? r.takeOver() : r;
         r = o.ttl == null ? r : r.ttl(duration(o.ttl));
         r = o.supersede == null ? r : o.supersedeHolders ? r.supersedeHolders(o.supersede) : r.supersede(o.supersede);
         for (var attribute : orEmpty(o.attributes).entrySet()) {

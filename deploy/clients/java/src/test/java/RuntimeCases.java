@@ -233,7 +233,7 @@ final class RuntimeCases {
         String place = refused("no_permit", () -> s.acquire(ONE.maxWait(Duration.ofMillis(50))))
                 .field("place")
                 .orElseThrow();
-        try (Lease second = s.acquire(request)) {
+        try (Lease second = s.acquire(request.takeOver())) {
             assert second.id().equals(first.id())
                     && first.onLost().get().reason().equals("moved");
         }
@@ -459,12 +459,26 @@ final class RuntimeCases {
         }
     }
 
+    static void anInterruptedHolderFreesItsKey() throws Exception {
+        RemoteSemaphore s = declare("interruptedholder", 1);
+        Request job = ONE.key("interrupted holder");
+        Lease interrupted = s.acquire(job);
+        Thread.currentThread().interrupt();
+        interrupted.close();
+        assert Thread.interrupted() : "got the interrupt cleared, want it kept";
+
+        s.acquire(job).close();
+
+        String kind = thrown(PermitdException.class, () -> s.acquire(job)).kind();
+        assert kind.equals("lease_released") : "got " + kind + ", want lease_released";
+    }
+
     static void aCallbackCannotEndTheLeaseOfTheNextHolder() throws Exception {
         RemoteSemaphore s = declare("takeover", 1);
         Lease old = s.acquire(ONE.key("job"));
         CompletableFuture<Void> callback = old.onLost().thenRun(old::close);
 
-        try (Lease next = connect(URL).semaphore("takeover").acquire(ONE.key("job"))) {
+        try (Lease next = connect(URL).semaphore("takeover").acquire(ONE.key("job").takeOver())) {
             thrown(ExecutionException.class, callback::get);
 
             assert s.tryAcquire().isEmpty() : "got a free permit, want it held by " + next;
@@ -608,7 +622,7 @@ final class RuntimeCases {
         for (int i = 0; i < 10_000; i++) {
             s.tryAcquireAsync();
         }
-        client.semaphore("unsent").acquireAsync(ONE.key("unsent"));
+        client.semaphore("unsent").acquireAsync(ONE.key("unsent").takeOver());
 
         CompletableFuture<Void> closed = CompletableFuture.runAsync(client::close);
         lease.onLost().join();

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"reflect"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
@@ -90,7 +91,11 @@ func releaseWhileWaiting(ctx context.Context, c *client.Client) {
 }
 
 func useExclusiveKey(ctx context.Context, c *client.Client) {
-	request := client.Request{Limit: 2, Key: "exclusive", ExclusiveKey: true, Wait: client.NoWait}
+	request := client.Request{Limit: 2, Key: "exclusive", Wait: client.NoWait}
+	// Today's library needs no such field, and has none.
+	if field := reflect.ValueOf(&request).Elem().FieldByName("ExclusiveKey"); field.IsValid() {
+		field.SetBool(true)
+	}
 	held := must(c.Acquire(ctx, "exclusive", request))
 	other := must(client.New(client.Config{URL: serverURL}))
 	defer other.Close()

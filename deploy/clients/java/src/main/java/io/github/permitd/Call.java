@@ -12,9 +12,11 @@ final class Call {
     private final String id;
 
     private final String key;
+    private final boolean exclusive;
     private int attempts;
 
-    Call(String callersKey, boolean needsKey) {
+    Call(String callersKey, boolean needsKey, boolean exclusive) {
+        this.exclusive = exclusive;
         id = needsKey || !callersKey.isEmpty() ? UUID.randomUUID().toString() : "";
         key = callersKey.isEmpty() ? id : callersKey;
     }
@@ -27,6 +29,11 @@ final class Call {
     /** Returns whether the key is random, so that no other call can take the lease over. */
     boolean hasPrivateKey() {
         return key.equals(id);
+    }
+
+    /** Returns whether other calls with the same key must wait for this one. */
+    boolean hasExclusiveKey() {
+        return exclusive;
     }
 
     boolean wasSent() {

@@ -314,9 +314,9 @@ final class Channel implements Liveness.Traffic {
         return !grantsById.isEmpty();
     }
 
-    /** Returns whether no call or release waits for a server. */
+    /** Returns whether no call, release or exclusive key waits for a server. */
     boolean onlyHolds() {
-        return waiters.isEmpty() && grantsById.values().stream().noneMatch(Grant::isReleasing);
+        return waiters.isEmpty() && grantsById.values().stream().noneMatch(grant -> grant.isReleasing() || grant.hasExclusiveKey());
     }
 
     /** Returns how long the most urgent call or lease lets a new server take for its welcome. */
@@ -344,7 +344,7 @@ final class Channel implements Liveness.Traffic {
         return firstExpiry - loop.now();
     }
 
-    /** Returns the leases with releaseOnDisconnect that the server may release when this socket ends. */
+    /** Returns the leases that the server may release, or whose key it may free, when this socket ends. */
     List<Grant> grantsEndingWith(Socket socket) {
         return grantsById.values().stream()
                 .filter(grant -> grant.endsWith(socket))

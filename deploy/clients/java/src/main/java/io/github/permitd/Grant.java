@@ -53,7 +53,10 @@ final class Grant {
     private final LossSignal lossSignal = new LossSignal(lost);
     private final CompletableFuture<Void> releaseOutcome = new CompletableFuture<>();
 
-    /** With NO_GRACE, the sockets whose end may release the lease. There are several while an attach is unanswered. */
+    /**
+     * The sockets whose end may release a lease with NO_GRACE, or free an exclusive key. There are several while an
+     * attach is unanswered.
+     */
     private final Set<Socket> sockets = new HashSet<>();
 
     private State state = State.VERIFYING;
@@ -67,6 +70,9 @@ final class Grant {
 
     /** Whether the lease was given back without having reached the program. */
     private volatile boolean unused;
+
+    /** Whether the work did not reach its end, so that another call with the same key should do it. */
+    private volatile boolean unfinished;
 
     private OptionalDouble releasedAt = OptionalDouble.empty();
 
@@ -135,8 +141,17 @@ final class Grant {
         return done;
     }
 
+    void markUnfinished() {
+        if (!releaseCalled) {
+            unfinished = true;
+        }
+    }
+
     /** Gives back all permits. The future fails if the lease was lost, or if the server does not confirm in time. */
     CompletableFuture<Void> release() {
+        if (lost.isDone() || Thread.currentThread().isInterrupted()) {
+            markUnfinished();
+        }
         releaseCalled = true;
         double now = loop.now();
         loop.execute(() -> startRelease(now));
@@ -163,14 +178,19 @@ final class Grant {
         return state == State.RELEASING_LATE;
     }
 
-    /** Returns whether the end of this socket means the loss of the lease. */
+    boolean hasExclusiveKey() {
+        return call.hasExclusiveKey();
+    }
+
+    /** Returns whether the end of this socket may release the lease, or free its key. */
     boolean endsWith(Socket socket) {
         return state == State.HELD && sockets.contains(socket);
     }
 
     /** Returns how long a new server may take to welcome the client, or to attach the lease. */
     double patience(double now) {
-        return isReleasing() ? 0 : validity.patience(now);
+        // Another call can take an exclusive key 3 s after a disconnect, so its holder cannot wait.
+        return isReleasing() || hasExclusiveKey() ? 0 : validity.patience(now);
     }
 
     boolean isRenewalOverdue(double now) {
@@ -215,7 +235,7 @@ final class Grant {
     }
 
     private void noteSocket() {
-        if (grace.equals(NO_GRACE)) {
+        if (grace.equals(NO_GRACE) || hasExclusiveKey()) {
             sockets.add(channel.connection().socket());
         }
     }
@@ -237,7 +257,9 @@ final class Grant {
     }
 
     void disconnected() {
-        lose("disconnected", "the connection broke, and the lease has releaseOnDisconnect");
+        if (grace.equals(NO_GRACE)) {
+            lose("disconnected", "the connection broke, and the lease has releaseOnDisconnect");
+        }
     }
 
     void clientClosed() {
@@ -430,6 +452,9 @@ final class Grant {
         }
         Map<String, Object> fields = new HashMap<>(Map.of("lease", secret));
         fields.putAll(call.releaseFields());
+        if (!call.hasPrivateKey() && (unfinished || unused || !releaseCalled)) {
+            fields.put("unfinished", true);
+        }
         boolean settles = !settlement.isEmpty();
         if (settles) {
             settlement.addTo(fields);

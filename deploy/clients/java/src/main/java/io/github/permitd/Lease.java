@@ -159,6 +159,14 @@ public final class Lease implements AutoCloseable {
     }
 
     /**
+     * Notes that the work has failed. After the release, another call with the same {@link Request#key} then gets a new
+     * lease instead of the kind lease_released. A release in an interrupted thread counts as unfinished anyway.
+     */
+    public void markUnfinished() {
+        grant.markUnfinished();
+    }
+
+    /**
      * Gives back some permits, and keeps the lowest slots. Giving back all that are left is {@link #close}, and only
      * that sends what {@link #settle} and {@link #backoff} have noted.
      *

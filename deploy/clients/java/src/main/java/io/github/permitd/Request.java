@@ -180,11 +180,20 @@ public final class Request {
     }
 
     /**
-     * Sets the idempotency key: asking again with it, on any machine, takes over the same request. The default is
-     * random.
+     * Sets the idempotency key. A second acquire with it waits while this one waits or holds, and fails with the kind
+     * key_in_use when its wait is over. It continues the request once this call has been disconnected for 3 s. The
+     * default is random.
      */
     public Request key(String key) {
         return with("key", key);
+    }
+
+    /**
+     * Continues the request with the same {@link #key} immediately, even while its caller still works. Any later call
+     * can take over from this one in turn. It needs a key, and a consume refuses it.
+     */
+    public Request takeOver() {
+        return with("takeOver", true);
     }
 
     /** Resumes the place in the queue that an earlier refusal names in its field "place". */

@@ -87,7 +87,16 @@ final class Waiter<R> implements Window.Entry {
         fields = request.message(semaphore);
         // Servers remember each key for a minute, which is too costly for a consume that does not wait.
         boolean needsKey = !consumes() || waitDeadline > beganAt;
-        call = new Call((String) fields.getOrDefault("key", ""), needsKey);
+        String key = (String) fields.getOrDefault("key", "");
+        boolean acquiresWithKey = !consumes() && !key.isEmpty();
+        boolean takesOver = fields.remove("takeOver") != null;
+        if (takesOver && !acquiresWithKey) {
+            throw new IllegalArgumentException("only an acquire with Request.key takes Request.takeOver");
+        }
+        call = new Call(key, needsKey, acquiresWithKey && !takesOver);
+        if (call.hasExclusiveKey()) {
+            fields.put("exclusive_key", true);
+        }
         if (!call.key().isEmpty()) {
             fields.put("key", call.key());
         }
@@ -232,6 +241,13 @@ final class Waiter<R> implements Window.Entry {
         if (refusal.text("field").equals("place") && fields.containsKey("place")) {
             fields.remove("place");
             send();
+        } else if (awaitsKey(refusal)) {
+            if (!call.wasRepeated()) {
+                Warnings.log("acquiring " + semaphore + ": " + refusal.text("detail"));
+            }
+            retryAt = loop.now() + Channel.RETRY_MS;
+            refusalsInARow = 0;
+            attemptFailed(new PermitdException(refusal));
         } else if (refusal.number("status") == 503 || refusal.text("kind").equals("too_many_requests")) {
             if (refusalsInARow == 0) {
                 Warnings.log("acquiring " + semaphore + ": " + refusal.text("detail"));
@@ -242,6 +258,12 @@ final class Waiter<R> implements Window.Entry {
         } else {
             fail(new PermitdException(refusal));
         }
+    }
+
+    /** The key of a disconnected holder may be free within 3 s. Even a call that does not wait stays for that. */
+    private boolean awaitsKey(Message refusal) {
+        return refusal.text("kind").equals(ErrorKind.KEY_IN_USE)
+                && (loop.now() < waitDeadline || refusal.text("reason").equals("disconnected"));
     }
 
     private void granted(Message response) {
