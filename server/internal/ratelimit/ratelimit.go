@@ -6,14 +6,11 @@
 package ratelimit
 
 import (
-	"fmt"
 	"maps"
-	"math"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 // Balance is what remains of a budget, as the server and the Go client both have it.
@@ -32,22 +29,43 @@ func SetHeaders[B ~Balance](h http.Header, budgets map[string]B) {
 	if len(budgets) == 0 {
 		return
 	}
-	var policies, limits []string
-	for _, name := range slices.Sorted(maps.Keys(budgets)) {
+	// A limiter calls this for each request, so the text is built on the stack and without the package fmt.
+	const usualBudgets, usualBytes = 4, 128
+	names := slices.AppendSeq(make([]string, 0, usualBudgets), maps.Keys(budgets))
+	slices.Sort(names)
+	policies, limits := make([]byte, 0, usualBytes), make([]byte, 0, usualBytes)
+	for _, name := range names {
 		b := Balance(budgets[name])
-		id := url.PathEscape(name) // The strings of structured fields are ASCII.
 		// The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
 		window := max(1, seconds(b.WindowMS))
-		quota := math.Floor(float64(b.Quota) * (float64(1000*window) / float64(max(1, b.WindowMS))))
-		policies = append(policies, fmt.Sprintf("%q;q=%.0f;w=%d", id, min(quota, integerMax), window))
-		limit := fmt.Sprintf("%q;a=%d;r=%[2]d", id, min(max(0, b.Remaining), integerMax))
+		quota := float64(b.Quota) * (float64(1000*window) / float64(max(1, b.WindowMS)))
+		policies = appendItem(policies, name)
+		policies = appendParameter(policies, 'q', int64(min(quota, integerMax)))
+		policies = appendParameter(policies, 'w', window)
+
+		remaining := min(max(0, b.Remaining), integerMax)
+		limits = appendItem(limits, name)
+		limits = appendParameter(limits, 'a', remaining)
+		limits = appendParameter(limits, 'r', remaining)
 		if b.RefillMS > 0 {
-			limit += fmt.Sprintf(";w=%d;t=%[1]d", seconds(b.RefillMS))
+			limits = appendParameter(limits, 'w', seconds(b.RefillMS))
+			limits = appendParameter(limits, 't', seconds(b.RefillMS))
 		}
-		limits = append(limits, limit)
 	}
-	h.Set("RateLimit-Policy", strings.Join(policies, ", "))
-	h.Set("RateLimit", strings.Join(limits, ", "))
+	// These are the canonical forms of the names, which Set would otherwise allocate.
+	h.Set("Ratelimit-Policy", string(policies))
+	h.Set("Ratelimit", string(limits))
+}
+
+func appendItem(list []byte, name string) []byte {
+	if len(list) > 0 {
+		list = append(list, ", "...)
+	}
+	return strconv.AppendQuote(list, url.PathEscape(name)) // The strings of structured fields are ASCII.
+}
+
+func appendParameter(item []byte, key byte, value int64) []byte {
+	return strconv.AppendInt(append(item, ';', key, '='), value, 10)
 }
 
 // SetRetryAfter sets Retry-After to so many milliseconds, rounded up to at least one second.
