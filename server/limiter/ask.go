@@ -37,7 +37,7 @@ func (a *Admission) decide(ctx context.Context, user string, call Call) (err err
 	request := l.requestFor(call)
 	a.paid = request.Cost
 	needsPermit := l.options.Concurrency > 0 || call.Cost != 0
-	if a.earlier == nil {
+	if a.findEarlier(func(*Admission) bool { return true }) == nil {
 		err = a.pay(request, needsPermit)
 	} else {
 		err = a.payAgain(request, needsPermit)

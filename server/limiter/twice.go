@@ -16,8 +16,21 @@ import (
 	"github.com/permitd/permitd/server/internal/limiting"
 )
 
-// payAgain is pay for a request that has an earlier admission, which may be of another limiter or user.
+// payAgain is pay for a request that has an earlier admission of the same limiter and user.
 func (a *Admission) payAgain(request client.Request, needsPermit bool) error {
+	err := a.payTheRest(request, needsPermit)
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CauseBudget {
+		return err
+	}
+	// The whole cost may be above the burst, which only the server knows. It cannot grant what the balance lacks.
+	request.Wait = client.NoWait
+	if _, refusal := a.limiter.consume(a.ctx, a.semaphore, request); errors.Is(refusal, client.ErrInvalid) {
+		return refusal
+	}
+	return err
+}
+
+func (a *Admission) payTheRest(request client.Request, needsPermit bool) error {
 	isPaid := false
 	if last := a.findEarlier(func(e *Admission) bool { return a.byHandler && e.byHandler }); last != nil {
 		a.budgets = last.budgets
@@ -65,10 +78,10 @@ func (a *Admission) payAtRelease(request client.Request) error {
 	if len(p.lease.Budgets) == 0 {
 		return nil
 	}
-	request.Wait = client.NoWait
 	peek := request
-	peek.Cost = nil
 	peek.Peek = true
+	peek.Cost = nil
+	peek.Wait = client.NoWait
 	found, err := l.consume(a.ctx, a.semaphore, peek)
 	if problem, ok := errors.AsType[*client.Problem](err); ok && problem.Kind == client.KindUpgradeRequired {
 		found, err = client.Consumed{Budgets: p.lease.Budgets, Trial: p.lease.Trial}, nil
@@ -76,20 +89,13 @@ func (a *Admission) payAtRelease(request client.Request) error {
 	if err == nil {
 		a.budgets, err = p.oweIfCovered(request.Cost, found)
 	}
-	if short, ok := err.(*shortage); ok && short.mayExceedBurst {
-		// Only the server knows the burst. It cannot grant this consume, because the balance is short.
-		if _, refusal := l.consume(a.ctx, a.semaphore, request); errors.Is(refusal, client.ErrInvalid) {
-			return refusal
-		}
-	}
 	return l.unlessFailingOpen(err)
 }
 
 // shortage is the refusal of a cost that the balances do not cover.
 type shortage struct {
 	*client.Problem
-	budgets        map[string]client.Balance
-	mayExceedBurst bool
+	budgets map[string]client.Balance
 }
 
 func (s *shortage) Unwrap() error { return s.Problem }
@@ -109,7 +115,10 @@ func (p *permit) oweIfCovered(costs map[string]int64, found client.Consumed) (ma
 			refillMS := float64(-after.Remaining) * float64(b.WindowMS) / float64(max(1, b.Quota))
 			problem := &client.Problem{Status: http.StatusLocked, Kind: client.KindNoPermit}
 			problem.RetryAfterMS = max(b.RefillMS, int64(min(refillMS, float64(b.WindowMS))))
-			return nil, &shortage{Problem: problem, budgets: enforced, mayExceedBurst: cost > b.Remaining}
+			if cost > b.Remaining { // The server would refuse the cost too, although it does not know what is owed.
+				problem.Cause = client.CauseBudget
+			}
+			return nil, &shortage{Problem: problem, budgets: enforced}
 		}
 	}
 	for name := range costNames(found.Budgets, costs) {

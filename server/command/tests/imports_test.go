@@ -23,6 +23,7 @@ func TestImportsGoOneWay(t *testing.T) {
 		websocket, wasm = "github.com/gorilla/websocket", "github.com/tetratelabs/wazero"
 		redis, bolt     = "github.com/redis/go-redis", "go.etcd.io/bbolt"
 		metrics         = "github.com/prometheus/client_golang"
+		echo            = "github.com/labstack/echo"
 		callopt, phrase = "server/internal/callopt", "server/internal/phrase"
 		batch, textfile = "server/internal/batch", "server/internal/textfile"
 		stall, resend   = "server/internal/stall", "server/internal/resend"
@@ -100,8 +101,12 @@ func TestImportsGoOneWay(t *testing.T) {
 			own + "engine/redisnode", own + "engine/localnode", own + "server/client",
 			own + "server/command", redis, bolt,
 		},
-		"server/middleware": {own + "engine", own + "policies", wasm, redis, bolt, metrics},
-		"server/client":     {own + "engine", own + "policies", own + "server", wasm, redis, bolt, metrics},
+		"server/limiter": {
+			own + "engine", own + "policies", own + "server/middleware", echo, wasm, redis, bolt, metrics,
+		},
+		"server/limiter/echolimiter": {own + "engine", own + "policies", wasm, redis, bolt, metrics},
+		"server/middleware":          {own + "engine", own + "policies", wasm, redis, bolt, metrics},
+		"server/client":              {own + "engine", own + "policies", own + "server", wasm, redis, bolt, metrics},
 	} {
 		deps, known := packages[own+name]
 		if !known {

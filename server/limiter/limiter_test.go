@@ -1,0 +1,450 @@
+package limiter_test
+
+// The scenarios that all languages share are in deploy/tests/webroutes. These tests are for what only Go has.
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/internal/servertest"
+	"github.com/permitd/permitd/server/limiter"
+	"github.com/permitd/permitd/server/middleware"
+)
+
+var (
+	found = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "found") })
+	quiet = slog.New(slog.DiscardHandler)
+)
+
+func anna(*http.Request) string { return "anna" }
+
+// newLimiter returns the limiter "search". A slow machine does not look like an outage to it.
+func newLimiter(t *testing.T, c *client.Client, o limiter.Options) *limiter.Limiter {
+	t.Helper()
+	o.UnavailableAfter = testenv.Patience
+	if o.Log == nil {
+		o.Log = quiet
+	}
+	l, err := limiter.New(c, "search", o)
+	testenv.NoError(t, err)
+	return l
+}
+
+func get(h http.Handler) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+	return w
+}
+
+func wantStatus(t *testing.T, h http.Handler, want int) {
+	t.Helper()
+	if got := get(h); got.Code != want {
+		t.Fatalf("got the status %d and the body %q, want the status %d", got.Code, got.Body, want)
+	}
+}
+
+func statusOf(t *testing.T, c *client.Client, name string) client.Status {
+	t.Helper()
+	s, err := c.Semaphore(t.Context(), name)
+	testenv.NoError(t, err)
+	return s.Status
+}
+
+func awaitInUse(t *testing.T, c *client.Client, want int) {
+	t.Helper()
+	testenv.AwaitEqual(t, "the permits in use", want, func() int { return statusOf(t, c, "search/anna").InUse })
+}
+
+// breakLease breaks the lease of a request, and waits until its context has ended.
+func breakLease(t *testing.T, c *client.Client, r *http.Request) {
+	_, err := c.Break(t.Context(), "search/anna", limiter.FromContext(r.Context()).Lease().ID, "a test")
+	if err != nil {
+		t.Error(err)
+		return
+	}
+	<-r.Context().Done()
+	if cause := context.Cause(r.Context()); !errors.Is(cause, client.ErrLost) {
+		t.Errorf("got the cause %v, want a lost lease", cause)
+	}
+}
+
+func panicOf(f func()) (reason any) {
+	defer func() { reason = recover() }()
+	f()
+	return nil
+}
+
+func TestNewRefusesWhatWouldNotLimitAsExpected(t *testing.T) {
+	t.Parallel()
+	c, err := client.New(client.Config{URL: testenv.Address(t)})
+	testenv.NoError(t, err)
+	defer c.Close()
+	_, err = limiter.New(c, "search", limiter.Options{Rate: "3/h"})
+	testenv.NoError(t, err)
+
+	for _, test := range []struct {
+		client  *client.Client
+		name    string
+		options limiter.Options
+		want    string
+	}{
+		{nil, "a", limiter.Options{}, "needs a client"},
+		{c, "", limiter.Options{}, "printable name"},
+		{c, "a\n", limiter.Options{}, "printable name"},
+		{c, strings.Repeat("a", 183), limiter.Options{}, "printable name"},
+		{c, "a", limiter.Options{Concurrency: -1}, "negative"},
+		{c, "search", limiter.Options{Rate: "4/h"}, "other options"},
+	} {
+		_, err := limiter.New(test.client, test.name, test.options)
+		if err == nil || !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%q with %+v: got %v, want an error with %q", test.name, test.options, err, test.want)
+		}
+	}
+}
+
+// With a rate of one request, a user passes only if the server accepts the name, and no earlier user has had it.
+func TestAnyTwoIDsGetValidAndDifferentNames(t *testing.T) {
+	t.Parallel()
+	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "1/24h"})
+	pieces := []string{
+		"a", "/", "%", "%2F", "%FF", "\xff", "\xfe", "\xe5\xb1", "\ufffd", "山", "\x00", "\n", "\u0085", "\u061c", "\u2028",
+		"\u202e", "\u2069", "~", "7::", ":80", " ", "*", strings.Repeat("x", 175), "~c7a3d3c1d0ee9135",
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	users := map[string]bool{"an\r\nna\x00": true, "anna~c7a3d3c1d0ee9135": true}
+	for range 500 {
+		user := ""
+		for range 1 + random.IntN(4) {
+			user += pieces[random.IntN(len(pieces))]
+		}
+		users[user] = true
+	}
+
+	for user := range users {
+		if got := get(l.Handler(func(*http.Request) string { return user }, found)).Code; got != http.StatusOK {
+			t.Errorf("got the status %d for the first request of %q, want 200", got, user)
+		}
+	}
+}
+
+func TestAdmitSharesOnePermitUntilItsLastRelease(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	l := newLimiter(t, c, limiter.Options{Concurrency: 1})
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
+	first, firstOK := l.Admit(w, r, "anna")
+	second, secondOK := l.Admit(w, r, "anna")
+	if !firstOK || !secondOK {
+		t.Fatalf("got the status %d, want two admissions", w.Code)
+	}
+
+	first.Release()
+	first.Release()
+	wantStatus(t, l.Handler(anna, found), http.StatusTooManyRequests)
+
+	second.Release()
+	awaitInUse(t, c, 0)
+	if err := r.Context().Err(); err != nil {
+		t.Errorf("got %v after the release, want a context that outer handlers can still use", err)
+	}
+}
+
+func TestALostLeaseEndsTheContextOfAdmitsRequest(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	admission, _ := newLimiter(t, c, limiter.Options{Concurrency: 1}).Admit(httptest.NewRecorder(), r, "anna")
+	defer admission.Release()
+
+	breakLease(t, c, r)
+}
+
+func TestAResponseWithoutItsPermitDoesNotLookComplete(t *testing.T) {
+	t.Parallel()
+	for _, http2 := range []bool{false, true} {
+		c := permitdtest.Start(t).Client
+		l := newLimiter(t, c, limiter.Options{Concurrency: 1})
+		site := httptest.NewUnstartedServer(l.Handler(anna, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/begun" {
+				w.(http.Flusher).Flush()
+			}
+			breakLease(t, c, r)
+			found(w, r)
+		})))
+		site.EnableHTTP2 = http2
+		site.StartTLS()
+		defer site.Close()
+
+		for path, want := range map[string]int{"/begun": http.StatusOK, "/silent": http.StatusInternalServerError} {
+			response, err := site.Client().Get(site.URL + path)
+			testenv.NoError(t, err)
+			body, err := io.ReadAll(response.Body)
+			_ = response.Body.Close()
+			isCut := err != nil
+			if response.StatusCode != want || isCut != (path == "/begun") || strings.Contains(string(body), "found") {
+				t.Errorf("%s over %s: got the status %d, the body %q and the error %v",
+					path, response.Proto, response.StatusCode, body, err)
+			}
+		}
+	}
+}
+
+func TestAHijackedConnectionHoldsThePermit(t *testing.T) {
+	t.Parallel()
+	type hijacked struct {
+		conn  net.Conn
+		lease string
+	}
+	for name, end := range map[string]func(*testing.T, *client.Client, *hijacked, net.Conn){
+		"until it is closed": func(t *testing.T, _ *client.Client, h *hijacked, _ net.Conn) {
+			testenv.NoError(t, h.conn.Close())
+		},
+		"until it is collected": func(t *testing.T, c *client.Client, h *hijacked, _ net.Conn) {
+			h.conn = nil
+			testenv.AwaitEqual(t, "the permits in use", 0, func() int {
+				runtime.GC()
+				return statusOf(t, c, "search/anna").InUse
+			})
+		},
+		"and is closed when that is revoked": func(t *testing.T, c *client.Client, h *hijacked, caller net.Conn) {
+			_, err := c.Revoke(t.Context(), "search/anna", h.lease, "a test")
+			testenv.NoError(t, err)
+			if _, err := bufio.NewReader(caller).ReadByte(); err != io.EOF {
+				t.Errorf("got %v, want the end of the connection", err)
+			}
+			_ = h.conn.Close() // A program closes a connection that has failed.
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := permitdtest.Start(t).Client
+			l := newLimiter(t, c, limiter.Options{Concurrency: 1})
+			returned := make(chan *hijacked, 1)
+			site := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				h := &hijacked{}
+				l.Handler(anna, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					h.conn, _, _ = w.(http.Hijacker).Hijack()
+					h.lease = limiter.FromContext(r.Context()).Lease().ID
+				})).ServeHTTP(w, r)
+				returned <- h
+			}))
+			defer site.Close()
+			caller, err := net.Dial("tcp", site.Listener.Addr().String())
+			testenv.NoError(t, err)
+			defer func() { _ = caller.Close() }()
+			_, err = io.WriteString(caller, "GET / HTTP/1.1\r\nHost: site\r\n\r\n")
+			testenv.NoError(t, err)
+			h := testenv.Receive(t, "the handler returns", returned)
+			wantStatus(t, l.Handler(anna, found), http.StatusTooManyRequests)
+
+			end(t, c, h, caller)
+
+			awaitInUse(t, c, 0)
+		})
+	}
+}
+
+// Two middlewares are around the handler, so that the news of a refusal has to pass the inner one.
+func TestOnlyABackendsRefusalMakesAnOuterMiddlewareBackOff(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	canBackOff := client.Definition{Limit: 5, BackoffMax: "1h"}
+	_, err := c.PutTemplate(t.Context(), "*", canBackOff, 0)
+	testenv.NoError(t, err)
+	shared := func(name string, request client.Request) *middleware.Limiter {
+		l, err := middleware.New(middleware.Config{Client: c, Semaphore: name, Request: request, Log: quiet})
+		testenv.NoError(t, err)
+		return l
+	}
+	backend := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "3600")
+		w.WriteHeader(http.StatusTooManyRequests)
+	})
+	for name, handler := range map[string]http.Handler{
+		"limiter":    newLimiter(t, c, limiter.Options{Rate: "1/24h"}).Handler(anna, found),
+		"middleware": shared("once", client.Request{Rate: "1/24h", Wait: client.NoWait}).Handler(found),
+		"backend":    backend,
+	} {
+		get(handler) // This uses the rate up.
+		outer, inner := shared(name+"-outer", client.Request{}), shared(name+"-inner", client.Request{})
+
+		wantStatus(t, outer.Handler(inner.Handler(handler)), http.StatusTooManyRequests)
+
+		inner.Wait()
+		outer.Wait()
+		for _, semaphore := range []string{name + "-outer", name + "-inner"} {
+			if backoff := statusOf(t, c, semaphore).BackoffMS; (backoff > 0) != (name == "backend") {
+				t.Errorf("got a backoff of %d ms in %s, want one only for a backend", backoff, semaphore)
+			}
+		}
+	}
+
+	c = permitdtest.Start(t).Client
+	_, err = c.PutTemplate(t.Context(), "*", canBackOff, 0)
+	testenv.NoError(t, err)
+	wantStatus(t, newLimiter(t, c, limiter.Options{Concurrency: 1}).Handler(anna, backend), http.StatusTooManyRequests)
+	awaitInUse(t, c, 0)
+	if backoff := statusOf(t, c, "search/anna").BackoffMS; backoff != 0 {
+		t.Errorf("got a backoff of %d ms after a handler's 429, want none", backoff)
+	}
+}
+
+func TestSettlePanicsIfTheProgramIsWrong(t *testing.T) {
+	t.Parallel()
+	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "100/24h"})
+	admit := func(call limiter.Call) *limiter.Admission {
+		a, _ := l.Admit(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil), "anna", call)
+		t.Cleanup(a.Release)
+		return a
+	}
+	released := admit(limiter.Call{Cost: 5})
+	released.Release()
+
+	for want, settle := range map[string]func(){
+		"a Call with a Cost": func() { admit(limiter.Call{}).Settle(1) },
+		"before Release":     func() { released.Settle(1) },
+		"not negative":       func() { admit(limiter.Call{Cost: 5}).Settle(-1) },
+	} {
+		if got, _ := panicOf(settle).(string); !strings.Contains(got, want) {
+			t.Errorf("got the panic %q, want one with %q", got, want)
+		}
+	}
+}
+
+func TestACostThatNoBurstHoldsGives422(t *testing.T) {
+	t.Parallel()
+	for concurrency := range 2 {
+		options := limiter.Options{Rate: "10/24h", Concurrency: concurrency}
+		for _, cost := range []int64{11, math.MaxInt64} {
+			l := newLimiter(t, permitdtest.Start(t).Client, options)
+			costly := l.Handler(anna, found, limiter.Call{Cost: cost})
+
+			wantStatus(t, costly, http.StatusUnprocessableEntity)
+			wantStatus(t, l.Handler(anna, costly), http.StatusUnprocessableEntity)
+		}
+	}
+}
+
+// The server charges 1 of each budget that a request does not name, which the second Handler must not pay again.
+func TestASecondHandlerPaysOnlyTheDifferenceOfEachBudget(t *testing.T) {
+	t.Parallel()
+	for concurrency := range 2 {
+		s := permitdtest.Start(t)
+		var log strings.Builder
+		c, err := client.New(client.Config{URL: s.URL, Log: slog.New(slog.NewTextHandler(&log, nil))})
+		testenv.NoError(t, err)
+		defer c.Close()
+		budgets := map[string]client.Budget{"tokens": {Rate: "100/365d"}, "images": {Rate: "100/365d"}}
+		template := client.Definition{Limit: 1, Limits: &client.Limits{Budgets: budgets}}
+		_, err = c.PutTemplate(t.Context(), "search/*", template, 0)
+		testenv.NoError(t, err)
+		l := newLimiter(t, c, limiter.Options{Rate: "10/24h;100/365d", Concurrency: concurrency})
+		costing := func(tokens int64) limiter.Call { return limiter.Call{Costs: map[string]int64{"tokens": tokens}} }
+
+		wantStatus(t, l.Handler(anna, l.Handler(anna, found, costing(30)), costing(10)), http.StatusOK)
+
+		awaitInUse(t, c, 0)
+		left, err := l.Balances(t.Context(), "anna")
+		testenv.NoError(t, err)
+		for budget, want := range map[string]int64{"requests": 9, "requests2": 99, "tokens": 70, "images": 99} {
+			if got := left[budget].Remaining; got != want {
+				t.Errorf("with the concurrency %d, got %d %s left, want %d", concurrency, got, budget, want)
+			}
+		}
+		c.Close()
+		if log.Len() > 0 {
+			t.Errorf("got the log %s, want no warning of the server", log.String())
+		}
+	}
+}
+
+func TestResetWithoutTheScopeOperateLeavesAnOperatorsRate(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t, servertest.WithUsers(t))
+	connect := func(token string) *client.Client {
+		c, err := client.New(client.Config{URL: s.URL, Token: token, Log: quiet})
+		testenv.NoError(t, err)
+		t.Cleanup(c.Close)
+		return c
+	}
+	limits := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "1/24h"}}}
+	_, err := connect("ops-token").PutTemplate(t.Context(), "ci/login/*", client.Definition{Limit: 1, Limits: limits}, 0)
+	testenv.NoError(t, err)
+	logged := make(lines, 2)
+	options := limiter.Options{Rate: "5/h", UnavailableAfter: testenv.Patience}
+	options.Log = slog.New(slog.NewTextHandler(logged, nil))
+	l, err := limiter.New(connect("ci-token"), "ci/login", options)
+	testenv.NoError(t, err)
+	wantStatus(t, l.Handler(anna, found), http.StatusOK)
+
+	testenv.NoError(t, l.Reset(t.Context(), "anna"))
+
+	wantStatus(t, l.Handler(anna, found), http.StatusTooManyRequests)
+	if line := testenv.Receive(t, "a warning", logged); !strings.Contains(line, "cannot reset") {
+		t.Errorf("got the warning %s, want one that the limiter cannot reset", line)
+	}
+}
+
+// lines is a log that a test can wait for.
+type lines chan string
+
+func (l lines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+// Otherwise any caller could lift the limit of all users by hanging up.
+func TestACallerThatLeavesBeginsNoOutage(t *testing.T) {
+	t.Parallel()
+	for concurrency := range 2 {
+		c := permitdtest.Start(t).Client
+		options := limiter.Options{Rate: "1/24h", Concurrency: concurrency, Wait: time.Hour, FailOpen: true}
+		l := newLimiter(t, c, options)
+		wantStatus(t, l.Handler(anna, found), http.StatusOK)
+		ctx, leave := context.WithCancel(t.Context())
+		answered := make(chan int, 1)
+		go func() {
+			w := httptest.NewRecorder()
+			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
+			l.Handler(anna, found, limiter.Call{Wait: 24 * time.Hour}).ServeHTTP(w, r)
+			answered <- w.Code
+		}()
+		waiting := func() int { return statusOf(t, c, "search/anna").Waiting }
+		testenv.AwaitEqual(t, "the waiters", 1, waiting)
+
+		leave()
+
+		if got := testenv.Receive(t, "an answer", answered); got != http.StatusServiceUnavailable {
+			t.Errorf("got the status %d for the caller that has left, want 503", got)
+		}
+		testenv.AwaitEqual(t, "the waiters", 0, waiting)
+		wantStatus(t, l.Handler(anna, found, limiter.Call{Wait: client.NoWait}), http.StatusTooManyRequests)
+	}
+}
+
+func BenchmarkHandlerWithOnlyARate(b *testing.B) {
+	l, err := limiter.New(permitdtest.Start(b).Client, "search", limiter.Options{Rate: "1000000000/m"})
+	testenv.NoError(b, err)
+	handler := l.Handler(anna, found)
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
+	w.Body = nil
+	b.ReportAllocs()
+	for b.Loop() {
+		handler.ServeHTTP(w, r)
+	}
+}
