@@ -26,13 +26,14 @@ func (l *Limiter) Handler(userOf func(*http.Request) string, next http.Handler, 
 			return
 		}
 		defer a.Release()
-		r = r.WithContext(a.ctx)
+		admitted := r.WithContext(a.ctx)
+		defer limiting.RemoveUploads(admitted, r)
 		if l.options.Concurrency == 0 {
-			next.ServeHTTP(w, r)
+			next.ServeHTTP(w, admitted)
 			return
 		}
 		response := &responseWriter{ResponseWriter: w, admission: a}
-		next.ServeHTTP(response, r)
+		next.ServeHTTP(response, admitted)
 		response.finish()
 	})
 }

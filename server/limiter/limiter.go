@@ -121,7 +121,7 @@ func New(c *client.Client, name string, o Options) (*Limiter, error) {
 	case !isLimiterName(name):
 		return nil, fmt.Errorf(`a limiter needs a printable name of 1 to %d bytes, such as "search"`, limiterBytesMax)
 	case o.Concurrency < 0 || o.UnavailableAfter < 0 || o.Cost < 0:
-		return nil, errors.New("Concurrency, UnavailableAfter and Cost must not be negative")
+		return nil, errors.New("a limiter's Concurrency, UnavailableAfter and Cost must not be negative")
 	}
 	l := &Limiter{client: c, name: name, log: cmp.Or(o.Log, slog.Default())}
 	if o.Concurrency > 0 {

@@ -7,9 +7,11 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"mime/multipart"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -122,8 +124,8 @@ func TestAnyTwoIDsGetValidAndDifferentNames(t *testing.T) {
 	t.Parallel()
 	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "1/24h"})
 	pieces := []string{
-		"a", "/", "%", "%2F", "%FF", "\xff", "\xfe", "\xe5\xb1", "\ufffd", "山", "\x00", "\n", "\u0085", "\u061c", "\u2028",
-		"\u202e", "\u2069", "~", "7::", ":80", " ", "*", strings.Repeat("x", 175), "~c7a3d3c1d0ee9135",
+		"a", "/", "%", "%2F", "%FF", "\xff", "\xfe", "\xe5\xb1", "\ufffd", "山", "\x00", "\n", "\u0085", "\u061c",
+		"\u2028", "\u202e", "\u2069", "~", "7::", ":80", " ", "*", strings.Repeat("x", 175), "~c7a3d3c1d0ee9135",
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	users := map[string]bool{"an\r\nna\x00": true, "anna~c7a3d3c1d0ee9135": true}
@@ -179,13 +181,14 @@ func TestAResponseWithoutItsPermitDoesNotLookComplete(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		c := permitdtest.Start(t).Client
 		l := newLimiter(t, c, limiter.Options{Concurrency: 1})
-		site := httptest.NewUnstartedServer(l.Handler(anna, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		route := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/begun" {
 				w.(http.Flusher).Flush()
 			}
 			breakLease(t, c, r)
 			found(w, r)
-		})))
+		})
+		site := httptest.NewUnstartedServer(l.Handler(anna, route))
 		site.EnableHTTP2 = http2
 		site.StartTLS()
 		defer site.Close()
@@ -301,6 +304,25 @@ func TestOnlyABackendsRefusalMakesAnOuterMiddlewareBackOff(t *testing.T) {
 	awaitInUse(t, c, 0)
 	if backoff := statusOf(t, c, "search/anna").BackoffMS; backoff != 0 {
 		t.Errorf("got a backoff of %d ms after a handler's 429, want none", backoff)
+	}
+}
+
+func TestHandlerLeavesNoUploadOnDisk(t *testing.T) {
+	t.Parallel()
+	const form = "--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\nlarge\r\n--b--\r\n"
+	r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(form))
+	r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
+	var upload *multipart.FileHeader
+	parse := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		testenv.NoError(t, r.ParseMultipartForm(1 /* byte in memory */))
+		upload = r.MultipartForm.File["f"][0]
+	})
+	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "1/h"})
+
+	l.Handler(anna, parse).ServeHTTP(httptest.NewRecorder(), r)
+
+	if _, err := upload.Open(); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("got %v from opening the upload, want that its file is gone", err)
 	}
 }
 

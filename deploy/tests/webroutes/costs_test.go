@@ -182,7 +182,8 @@ func refuseAnImpossibleCost(s *site) {
 func settleEstimates(s *site) {
 	for concurrency := range 2 {
 		s.useLimiter(options{Rate: thousand, Concurrency: concurrency})
-		for wantLeft, used := range map[int]*int64{900: new(int64(100)), 1000: new(int64(0)), 50: new(int64(950)), 200: nil} {
+		usedByLeft := map[int]*int64{900: new(int64(100)), 1000: new(int64(0)), 50: new(int64(950)), 200: nil}
+		for wantLeft, used := range usedByLeft {
 			user := fmt.Sprint("user", wantLeft)
 			o := s.costing(user, 800)
 			o.Settle = used

@@ -187,6 +187,7 @@ func holdDuringAStream(s *site) {
 
 	refusal := s.get(1, "anna").want(http.StatusTooManyRequests)
 	s.wantHeader(refusal, "Retry-After", "")
+	s.wantHeader(refusal, "RateLimit", `"requests";`)
 	s.get(1, "ben").want(http.StatusOK)
 	gate.write("second")
 	download.wantPiece("second")

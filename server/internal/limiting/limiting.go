@@ -1,9 +1,10 @@
-// Package limiting has what the packages middleware and limiter both need to ask permitd on behalf of an HTTP request.
+// Package limiting has what the packages middleware and limiter both need for an HTTP request.
 package limiting
 
 import (
 	"context"
 	"errors"
+	"net/http"
 	"sync"
 	"time"
 
@@ -26,6 +27,14 @@ func Enforced(all map[string]client.Balance, trial *client.Trial) map[string]cli
 		return trial.Enforced
 	}
 	return all
+}
+
+// RemoveUploads removes the temporary files of a form that a handler has parsed in a copy of the request original.
+// net/http knows only those of its own request.
+func RemoveUploads(copied, original *http.Request) {
+	if form := copied.MultipartForm; form != nil && form != original.MultipartForm {
+		_ = form.RemoveAll() // net/http ignores that error too.
+	}
 }
 
 // Patience says how long a request tries to reach permitd.
