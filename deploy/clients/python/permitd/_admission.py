@@ -1,7 +1,7 @@
 """What an admitted request has: the result of admit, and its permit of a user's semaphore. All times are in seconds.
 
-A request has at most one lease of each semaphore, or it could wait for its own permit. Even a consume needs a free
-permit. So a further admit only reads the balances, and adds its cost to what the lease reports at its release.
+A request must not wait for its own permit, and even a consume needs a free permit. So a further admit of a request
+with a lease only reads the balances, and owes its cost: it adds that to what the lease reports at its release.
 Say the lease has paid 1, and a further admit costs 100 and is settled with 300. The release then reports 301.
 """
 

@@ -122,7 +122,9 @@ def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"])
     asked = ask_like(model, semaphore, wait=0)
     asked.type = "consume"
     asked.call = ""
-    asked.message = {name: value for name, value in asked.message.items() if name not in ("cost", "key")} | {flag: True}
+    for name in "cost", "key", "per_user":
+        asked.message.pop(name, None)
+    asked.message[flag] = True
     return asked
 
 
@@ -243,18 +245,24 @@ class _BaseLimiter(Generic[LeaseT]):
             else:  # Another task of this request is asking for the permit.
                 await sleep(POLL_EVERY)
         try:
-            granted = await self._ask_server(channel, asked, response)
-            if asked.type == "consume":
-                return self._accept_consume(granted)
-            if granted:
-                admission = self._accept_lease(channel, granted, response, permit, is_estimate)
-            else:
-                admission = await self._decide_locally(asked.semaphore, response)
-            permit.is_granted = True
-            return admission
+            return await self._admit_anew(channel, asked, response, permit, is_estimate)
         finally:
             if not permit.is_granted:
                 response.permits.pop(key, None)
+
+    async def _admit_anew(
+        self, channel: Channel, asked: Asked, response: Response, permit: Permit[LeaseT], is_estimate: bool
+    ) -> Admission[LeaseT]:
+        """Has the server decide a call. If the call takes a permit, it marks permit as granted."""
+        granted = await self._ask_server(channel, asked, response)
+        if asked.type == "consume":
+            return self._accept_consume(granted)
+        if granted:
+            admission = self._accept_lease(channel, granted, response, permit, is_estimate)
+        else:
+            admission = await self._decide_locally(asked.semaphore, response)
+        permit.is_granted = True
+        return admission
 
     async def _admit_again(
         self, channel: Channel, asked: Asked, response: Response, held: Permit[LeaseT], is_estimate: bool
@@ -262,6 +270,14 @@ class _BaseLimiter(Generic[LeaseT]):
         """Decides a call of a request that holds the permit. It never waits in the user's queue."""
         if not held.lease:
             return Admission({}, None, ignore_settlement)
+        if not self._concurrency:  # Any number of requests could owe at once, so a call pays at once where it can.
+            try:
+                attempt = ask_like(asked, asked.semaphore, wait=0)
+                return await self._admit_anew(channel, attempt, response, Permit(), is_estimate)
+            except Refused as refused:
+                if not (isinstance(refused.__cause__, Problem) and refused.__cause__.fields.get("cause") == "permits"):
+                    raise
+                response.refused = None  # A template has a limit, and this request may hold the last permit.
         answer = held.lease._asked.grant
         try:
             if answer.get("budgets"):

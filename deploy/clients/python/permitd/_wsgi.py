@@ -53,6 +53,8 @@ class WSGIMiddleware:
                 text, code, headers = answer_to(response.refused, headers)
                 status = f"{code} {responses.get(code, 'Refused')}"
                 refusal_body[:] = [text]
+                if not response.has_begun:  # Bottle passes the exception along, and a test client would raise it.
+                    args, kwargs = (), {}
             missing = response.begin(name for name, _ in headers)
             return start_response(status, [*headers, *missing], *args, **kwargs)
 

@@ -33,16 +33,26 @@ async def await_equal_async(read: Callable[[], object], want: object) -> None:
     await asyncio.to_thread(await_equal, read, want)
 
 
+def assert_refusal(response: Any) -> None:
+    """Checks the response of any test client to a user whose rate of 1/h is used up."""
+    body = response.content if hasattr(response, "content") else response.data
+    assert (response.status_code, json.loads(body)) == (429, {"title": "Too Many Requests", "status": 429})
+    assert response.headers["Content-Type"] == "application/problem+json"
+    assert response.headers["Content-Length"] == str(len(body))
+    assert response.headers["RateLimit-Policy"] == '"requests";q=1;w=3600'
+    assert int(response.headers["Retry-After"]) > 3000
+
+
 class ASGICall:
     """Plays the web server for one request, so that a test decides when its body and its disconnect arrive."""
 
-    def __init__(self, app: Any, path: str, *pieces: bytes) -> None:
+    def __init__(self, app: Any, path: str, *pieces: bytes, **fields: Any) -> None:
         self.inbox: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         for piece in pieces:
             self.inbox.put_nowait({"type": "http.request", "body": piece, "more_body": True})
         self.inbox.put_nowait({"type": "http.request"})
         self.sent: list[dict[str, Any]] = []
-        scope = {"type": "http", "method": "POST", "path": path, "query_string": b"", "headers": []}
+        scope = {"type": "http", "method": "POST", "path": path, "query_string": b"", "headers": [], **fields}
         self.task = asyncio.create_task(app(scope, self.inbox.get, self.send))
 
     async def send(self, message: dict[str, Any]) -> None:

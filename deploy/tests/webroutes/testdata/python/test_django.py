@@ -13,7 +13,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.test import AsyncClient, Client, override_settings
 from django.urls import path
 from django.utils.decorators import async_only_middleware
-from support import PATIENCE, ASGICall, await_equal, await_equal_async, in_use
+from support import PATIENCE, ASGICall, assert_refusal, await_equal, await_equal_async, in_use
 
 MIDDLEWARE = ["permitd.DjangoMiddleware"]
 settings.configure(ALLOWED_HOSTS=["*"], MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF=__name__)
@@ -75,6 +75,29 @@ def stalling(get_response):
 def replacing(get_response):
     """Is sync only, so under ASGI it makes the middlewares inside it run in a thread."""
     return lambda request: HttpResponse("replaced", status=get_response(request).status_code)
+
+
+def limiting(get_response):
+    searches = permitd.Limiter(permitd.Client(), "search", rate="1/h")
+
+    def middleware(request):
+        searches.admit("anna")
+        return HttpResponse("ok")
+
+    return middleware
+
+
+@pytest.mark.parametrize("client", [Client, AsyncClient])
+def test_a_refusal_in_a_middleware_replaces_the_500(client):
+    async def get_async():
+        return [await client(raise_request_exception=False).get("/") for _ in range(2)]
+
+    with override_settings(MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.limiting"]):
+        get = Client(raise_request_exception=False).get
+        success, refusal = [get("/"), get("/")] if client is Client else asyncio.run(get_async())
+
+    assert success.status_code == 200
+    assert_refusal(refusal)
 
 
 @pytest.mark.parametrize("outer", [[], [f"{__name__}.replacing"]])
@@ -151,6 +174,22 @@ def test_a_plain_stream_that_fails_under_asgi_releases(without_collector):
     async def main():
         with pytest.raises(ZeroDivisionError):
             await ASGICall(ASGIHandler(), "/stream").body()
+        await await_equal_async(lambda: in_use("export/anna"), 0)
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:StreamingHttpResponse must consume")
+def test_a_plain_stream_under_asgi_holds_its_permit_until_it_is_sent(without_collector):
+    class SlowReader(ASGICall):
+        async def send(self, message):
+            if message.get("body") and not self.sent:  # Django has read the whole body by now.
+                self.sent.append(message)
+                with pytest.raises(permitd.NoPermit):
+                    await permitd.AsyncClient().acquire("export/anna", wait=0.3)
+
+    async def main():
+        assert await SlowReader(ASGIHandler(), "/stream", method="GET").body() == b"1"
         await await_equal_async(lambda: in_use("export/anna"), 0)
 
     asyncio.run(main())
