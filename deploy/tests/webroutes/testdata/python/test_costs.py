@@ -1,0 +1,162 @@
+"""Costs, settling and resets, and requests that meet a limiter twice, where the shared scenarios do not reach."""
+
+import asyncio
+import time
+
+import permitd
+import pytest
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+from support import await_equal, in_use
+
+
+def in_request(work):
+    """Runs work as the route of a request, and returns its result once the response has ended."""
+    results = []
+
+    def application(environ, start_response):
+        results.append(work())
+        start_response("200 OK", [])
+        return []
+
+    list(permitd.WSGIMiddleware(application)({"REQUEST_METHOD": "GET"}, lambda *_: None))
+    return results[0]
+
+
+def left(limiter, name):
+    """Returns anna's balances once her lease has ended."""
+    await_equal(lambda: in_use(f"{name}/anna"), 0)
+    return {budget: balance.remaining for budget, balance in limiter.balances("anna").items()}
+
+
+def status_of(admit):
+    try:
+        admit()
+    except permitd.Refused as refused:
+        return refused.status, sorted(refused.headers)
+    return 200
+
+
+@pytest.fixture
+def chats(permitd_client):
+    return permitd.Limiter(permitd_client, "chat", rate="10/100d;50/365d", concurrency=1, wait="10m")
+
+
+@pytest.mark.parametrize("amount", [True, 1.5, "3", -1])
+def test_an_amount_must_be_a_whole_number(chats, amount):
+    def route():
+        with pytest.raises((TypeError, ValueError), match="cost must"):
+            chats.admit("anna", cost=amount)
+        with pytest.raises((TypeError, ValueError), match="used must"):
+            chats.admit("anna").settle(amount)
+
+    in_request(route)
+
+
+def test_a_cost_too_large_to_send_gives_422(chats):
+    assert in_request(lambda: status_of(lambda: chats.admit("anna", cost=10**30))) == (422, [])
+
+
+def test_settle_raises_only_if_the_program_is_wrong(permitd_client):
+    chats = permitd.Limiter(permitd_client, "chat", rate="10/h")
+
+    def release_first():
+        admission = chats.admit("anna", cost=1)
+        admission.lease.release()
+        with pytest.raises(RuntimeError, match="released already"):
+            admission.settle(1)
+
+    in_request(lambda: chats.admit("anna", cost=1)).settle(1)  # The middleware has released the lease.
+    in_request(release_first)
+    for admission in chats.admit("anna", cost=1), in_request(lambda: chats.admit("anna")):
+        with pytest.raises(RuntimeError, match="no lease to settle"):
+            admission.settle(1)
+
+
+def test_further_calls_of_a_request_pay_each_rate_and_are_refused_beyond_it(chats):
+    def route():
+        return [status_of(lambda cost=cost: chats.admit("anna", cost=cost)) for cost in (0, 11, 4, 4, 3, 2, 1)]
+
+    too_often = 429, ["RateLimit", "RateLimit-Policy", "Retry-After"]
+    assert in_request(route) == [200, (422, []), 200, 200, too_often, 200, too_often]
+    assert left(chats, "chat") == {"requests": 0, "requests2": 40}
+
+
+def test_each_call_of_a_request_is_settled_by_itself(chats):
+    def route():
+        first, second = chats.admit("anna", cost=2), chats.admit("anna", cost=7)
+        second.settle(5)
+        second.settle(1)
+        first.settle(3)
+        return second.headers["RateLimit"]
+
+    assert in_request(route).startswith('"requests";a=1;')
+    assert left(chats, "chat") == {"requests": 6, "requests2": 46}
+
+
+@pytest.mark.parametrize("permitd_definitions", [{"templates": {"chat/*": {"limit": 1}}}])
+def test_a_lease_for_a_cost_does_not_block_its_request_under_a_template(permitd_client):
+    chats = permitd.Limiter(permitd_client, "chat", rate="10/365d")
+
+    in_request(lambda: [chats.admit("anna", cost=2), chats.admit("anna"), chats.admit("anna", cost=3)])
+
+    assert left(chats, "chat") == {"requests": 4}
+
+
+def test_without_concurrency_a_further_call_pays_before_the_response_ends(permitd_client):
+    chats = permitd.Limiter(permitd_client, "chat", rate="10/365d")
+
+    def route():
+        chats.admit("anna", cost=1)
+        chats.admit("anna", cost=7)
+        return chats.balances("anna")["requests"].remaining
+
+    assert in_request(route) == 2
+
+
+def test_a_request_that_has_released_its_lease_takes_a_new_one(chats):
+    def route():
+        chats.admit("anna").lease.release()
+        chats.admit("anna")
+        return in_use("chat/anna")
+
+    assert in_request(route) == 1
+
+
+def test_the_tasks_of_a_request_and_a_mounted_application_share_its_permit(chats):
+    async_chats = permitd.AsyncLimiter(permitd.AsyncClient(), "chat", rate="10/100d;50/365d", concurrency=1)
+    outer, inner = FastAPI(), FastAPI()
+
+    @outer.middleware("http")
+    async def limit(request, call_next):
+        await asyncio.gather(async_chats.admit("anna"), async_chats.admit("anna"))
+        return await call_next(request)
+
+    inner.get("/")(lambda: chats.admit("anna").lease.slots)
+    for app in outer, inner:
+        app.add_middleware(permitd.ASGIMiddleware)
+    outer.mount("/", inner)
+
+    with TestClient(outer) as client:
+        assert client.get("/").json() == [0]
+        assert left(chats, "chat") == {"requests": 7, "requests2": 47}
+
+
+BUDGETS = {
+    "hourly": {"rate": "3/365d", "counts": "requests"},
+    "monthly": {"quota": 100, "per": "month", "counts": "requests"},
+    "tokens": {"rate": "50/365d"},
+}
+
+
+@pytest.mark.parametrize("permitd_definitions", [{"templates": {"login/*": {"budgets": BUDGETS}}}])
+@pytest.mark.parametrize("options", [{}, {"rate": "5/h"}])
+def test_a_reset_under_a_template_fills_only_its_rate_of_requests(permitd_client, options):
+    logins, month = permitd.Limiter(permitd_client, "login", **options), time.gmtime().tm_mon
+    logins.admit("a/b?c")
+
+    assert logins.reset("a/b?c") is True
+
+    balances = logins.balances("a/b?c")
+    assert (balances["hourly"].remaining, balances["tokens"].remaining) == (3, 49)
+    assert balances["monthly"].remaining == 99 or time.gmtime().tm_mon != month
