@@ -9,7 +9,7 @@ function load(filename) {
   if (loaded[filename]) return loaded[filename]
   const source = readFileSync(filename, "utf8")
   const names = Array.from(source.matchAll(/^export (?:\{|\w+ )(\w+)/gm), match => match[1])
-  const script = source.replace(/^import (\{.*\}) from (".*")/gm, "const $1 = load($2)").replace(/^export /gm, "")
+  const script = source.replace(/^import (\{[^}]*\}) from (".*")/gm, "const $1 = load($2)").replace(/^export /gm, "")
   const run = new Function("load", `"use strict"; ${script}\nreturn {${names}}\n//# sourceURL=${filename}`)
   return loaded[filename] = run(path => load(join(dirname(filename), path)))
 }

@@ -2,22 +2,25 @@
 // exports. Its statuses and headers are those of the Python library's Limiter.
 //
 // This file decides what a request pays. In the folder limiter, names.js names the user's semaphore, backend.js calls
-// permitd, responses.js writes headers and refusals, and exchange.js keeps a lease until its request has ended.
+// permitd, and responses.js writes headers and refusals. exchange.js keeps a lease until its request has ended, and
+// hold.js notes what the release must charge.
 
 import {milliseconds} from "./permitd.js"
 import {Backend, concurrencyWait} from "./limiter/backend.js"
-import {Exchange, Hold, socketOf, traceHandlers} from "./limiter/exchange.js"
+import {Exchange, socketOf, traceHandlers} from "./limiter/exchange.js"
+import {amountIn, costNameOf, Hold} from "./limiter/hold.js"
 import {checkName, semaphoreOf} from "./limiter/names.js"
-import {expectAwait, headersOf, noteRefusal, Refused, responseOf, sendRefusal, setHeaders} from "./limiter/responses.js"
+import {
+  enforcedIn, expectAwait, headersOf, noteRefusal, Refused, responseOf, sendRefusal, setHeaders,
+} from "./limiter/responses.js"
 
 /** @import {Balance, Consumed, Lease, Permitd, Request} from "./permitd.js" */
 /** @import * as api from "./limiter.js" */
-
-/** @typedef {Record<string, number>} Amounts */
+/** @import {Amounts} from "./limiter/hold.js" */
 
 /**
  * @typedef {object} Call It is what a middleware or an admit asks for.
- * @property {Request} request has the limiter's options and those of the call.
+ * @property {Request & {cost?: Amounts}} request has the limiter's options and those of the call.
  * @property {boolean} isEstimate says that the call's cost is a number, which the program can settle.
  */
 
@@ -25,7 +28,7 @@ import {expectAwait, headersOf, noteRefusal, Refused, responseOf, sendRefusal, s
  * @typedef {object} Charge It is what a request has paid for one admission.
  * @property {string} semaphore
  * @property {Amounts} cost changes when the program settles.
- * @property {boolean} isHeld says that the request has a Hold on the semaphore.
+ * @property {Hold} [hold] is present if the admission can be settled.
  * @property {api.Admission} admission
  */
 
@@ -37,7 +40,6 @@ const callOptions = ["rate", "cost", "attributes", "priority", "holder", "wait"]
 
 // In this hidden field, req.permitd lists what the middlewares have charged the request.
 const chargesKey = Symbol("permitd.charges")
-const trialKey = Symbol.for("permitd.trial")
 
 /** @implements {api.Limiter} */
 export class Limiter {
@@ -90,7 +92,7 @@ export class Limiter {
       const charges = req.permitd?.[chargesKey] ?? []
       const earlier = charges.findLast(charge => charge.semaphore === semaphore)
       const charge = await (earlier ? this.#admitAgain(earlier, call, res) : this.#admit(semaphore, call, res))
-      req.permitd = Object.assign({[chargesKey]: [...charges, charge]}, charge.admission)
+      req.permitd = Object.assign(charge.admission, {[chargesKey]: [...charges, charge]})
     }
     return (req, res, next) => {
       admit(req, res).then(() => next(), error => {
@@ -204,17 +206,15 @@ export class Limiter {
    * @returns {Promise<Charge>}
    */
   async #admitAgain(earlier, {request, isEstimate}, reply) {
-    const wanted = /** @type {Amounts} */ (request.cost ?? {})
     /** @type {Amounts} */
     const cost = {}
-    // A budget that a request does not name costs 1. The further rates of a list follow the cost in requests.
-    for (const name of Object.keys({...earlier.cost, ...wanted}).filter(name => !/^requests\d+$/.test(name))) {
-      cost[name] = Math.max(0, (wanted[name] ?? 1) - (earlier.cost[name] ?? 1))
+    for (const name of Object.keys({...earlier.cost, ...request.cost}).map(costNameOf)) {
+      cost[name] = Math.max(0, amountIn(request.cost, name) - amountIn(earlier.cost, name))
     }
-    const lacksLease = (this.#concurrency || isEstimate) && !earlier.isHeld
+    const lacksLease = (this.#concurrency || isEstimate) && !earlier.hold
     if (!lacksLease && Object.values(cost).every(amount => amount === 0)) return earlier
     const charge = await this.#admit(earlier.semaphore, {request: {...request, cost}, isEstimate}, reply)
-    for (const name in cost) charge.cost[name] += earlier.cost[name] ?? 0
+    for (const name in cost) charge.cost[name] = (charge.cost[name] ?? 0) + (earlier.cost[name] ?? 0)
     return charge
   }
 
@@ -227,8 +227,8 @@ export class Limiter {
   async #admit(semaphore, call, reply) {
     const response = responseOf(reply)
     try {
-      const charge = this.#concurrency || call.isEstimate
-        ? await Exchange.of(reply).inTurn(() => this.#admitWithLease(semaphore, call, reply))
+      const charge = this.#concurrency || call.isEstimate || Exchange.exists(response)
+        ? await Exchange.of(reply).inTurn(() => this.#admitInExchange(semaphore, call, Exchange.of(reply)))
         : this.#chargeOf(semaphore, call, await this.#backend.ask("consume", semaphore, call.request, response))
       setHeaders(response, charge.admission.headers)
       return charge
@@ -239,32 +239,77 @@ export class Limiter {
   }
 
   /**
-   * A request that holds the semaphore already would wait for its own permit, so it only pays.
+   * Admits a request that takes a lease, or that may hold one already.
    * @param {string} semaphore
    * @param {Call} call
-   * @param {any} reply
+   * @param {Exchange} exchange
    * @returns {Promise<Charge>}
    */
-  async #admitWithLease(semaphore, call, reply) {
-    const exchange = Exchange.of(reply)
-    let hold = exchange.holds.get(semaphore)
-    const grant = await this.#backend.ask(hold ? "consume" : "acquire", semaphore, call.request, responseOf(reply))
-    const charge = this.#chargeOf(semaphore, call, grant)
-    const noteSettle = call.isEstimate && grant ? exchange.expectSettle() : undefined
-    if (!hold) {
-      const lease = /** @type {Lease | undefined} */ (grant)
-      hold = new Hold(lease, charge.cost, await this.#backend.countRunning(semaphore, Boolean(lease)))
-      if (lease && this.#concurrency) exchange.cutOffAtLossOf(lease)
-      exchange.keep(semaphore, hold)
+  async #admitInExchange(semaphore, call, exchange) {
+    const hold = exchange.holdOf(semaphore)
+    let charge
+    if (!hold) charge = await this.#pay(semaphore, call, exchange)
+    else if (this.#concurrency) charge = await this.#owe(hold, call)
+    else {
+      // Any number of a user's requests could owe the same balance, so owing is only for a template's limit.
+      charge = await this.#pay(semaphore, {...call, request: {...call.request, wait: 0}}, exchange).catch(error => {
+        if (error.cause?.cause !== "permits") throw error
+        return this.#owe(hold, call)
+      })
     }
-    const settle = (/** @type {number | Amounts} */ used) => {
-      for (const [budget, amount] of Object.entries(checkedUsage(used))) {
-        hold.correct(budget, amount - (charge.cost[budget] ?? 0))
-        charge.cost[budget] = amount
+    const {hold: payer, cost, admission} = charge
+    if (!payer || !this.#concurrency && !call.isEstimate) return charge
+    const noteSettle = call.isEstimate && payer.lease ? exchange.expectSettle() : undefined
+    admission.lease = payer.lease
+    admission.settle = used => {
+      for (const [name, amount] of Object.entries(checkedUsage(used))) {
+        payer.owe(name, amount - (cost[name] ?? 0))
+        cost[name] = amount
       }
       noteSettle?.()
     }
-    return {...charge, isHeld: true, admission: {...charge.admission, lease: hold.lease, settle}}
+    return charge
+  }
+
+  /**
+   * @param {string} semaphore
+   * @param {Call} call
+   * @param {Exchange} exchange keeps the lease, if the call takes one.
+   * @returns {Promise<Charge>}
+   */
+  async #pay(semaphore, call, exchange) {
+    const type = this.#concurrency || call.isEstimate ? "acquire" : "consume"
+    const grant = await this.#backend.ask(type, semaphore, call.request, exchange.response)
+    const charge = this.#chargeOf(semaphore, call, grant)
+    if (type === "consume") return charge
+    const lease = /** @type {Lease | undefined} */ (grant)
+    charge.hold = new Hold(semaphore, lease, charge.cost, await this.#backend.countRunning(semaphore, Boolean(lease)))
+    if (lease && this.#concurrency) exchange.cutOffAtLossOf(lease)
+    exchange.keep(charge.hold)
+    return charge
+  }
+
+  /**
+   * Adds a cost to a lease that the request holds, if the user's balances cover it.
+   * @param {Hold} hold
+   * @param {Call} call
+   * @returns {Promise<Charge>}
+   */
+  async #owe(hold, {request}) {
+    const {semaphore, lease} = hold
+    const names = Object.keys(lease?.budgets ?? {}).map(costNameOf)
+    const cost = {...Object.fromEntries(names.map(name => [name, 1])), ...request.cost}
+    const budgets = lease && names.length > 0 ? await this.#backend.peekBeside(lease, semaphore, request) : {}
+    const left = hold.budgetsAfter(budgets, cost)
+    const [short] = Object.keys(left).filter(budget => left[budget].remaining < 0 && cost[costNameOf(budget)] > 0)
+    if (short) {
+      if (cost[costNameOf(short)] > budgets[short].remaining) await this.#backend.checkBurst(semaphore, request)
+      const {remaining, quota, window_ms: windowMs, refill_ms: refillMs = 0} = left[short]
+      const retryAfter = Math.max(refillMs, Math.min(1, -remaining / quota) * windowMs)
+      throw new Refused(429, headersOf(hold.budgetsAfter(budgets, {}), retryAfter))
+    }
+    if (names.length > 0) for (const [name, amount] of Object.entries(checkedUsage(cost))) hold.owe(name, amount)
+    return {semaphore, cost, hold, admission: {headers: headersOf(left), settle: refuseToSettle}}
   }
 
   /**
@@ -277,9 +322,8 @@ export class Limiter {
     if (grant && !this.#concurrency && Object.keys(grant.budgets).length === 0) {
       this.#backend.warnOnce("unlimited", "limits nothing, because it finds no budget and has no concurrency")
     }
-    const headers = grant ? headersOf({budgets: grant.budgets, trial: Reflect.get(grant, trialKey)}) : {}
     const cost = Object.assign(/** @type {Amounts} */ ({}), call.request.cost, grant?.cost)
-    return {semaphore, cost, isHeld: false, admission: {headers, settle: refuseToSettle}}
+    return {semaphore, cost, admission: {headers: headersOf(grant ? enforcedIn(grant) : {}), settle: refuseToSettle}}
   }
 }
 
@@ -300,14 +344,14 @@ function amountsOf(amounts) {
 }
 
 /**
- * @param {unknown} used is the argument of settle.
+ * @param {unknown} used is a cost that permitd will see only at the release.
  * @returns {Amounts}
  */
 function checkedUsage(used) {
   const amounts = amountsOf(used)
   const values = Object.values(Object(amounts) === amounts ? amounts : {})
   if (values.length === 0 || !values.every(amount => Number.isSafeInteger(amount) && amount >= 0)) {
-    throw new TypeError("settle takes a whole number from 0, or such numbers by budget, as in {tokens: 9000}")
+    throw new TypeError("a cost must be a whole number from 0, or such numbers by budget, as in {tokens: 9000}")
   }
   return amounts
 }

@@ -11,13 +11,18 @@ import (
 func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, tools+"node")
-	server := launch.NewServer(t)
-	server.Start(permitdProgram, "serve", "--data", ":memory:")
-	server.AwaitReady()
+	for _, file := range []string{"limiter.test.mjs", "exchange.test.mjs"} {
+		t.Run(file, func(t *testing.T) {
+			t.Parallel()
+			server := launch.NewServer(t)
+			server.Start(permitdProgram, "serve", "--data", ":memory:")
+			server.AwaitReady()
 
-	cmd := testenv.Command(tools+"node", "--test-reporter=spec", "testdata/limiter.test.mjs")
-	cmd.Env = append(os.Environ(), "PERMITD_URL="+server.URL, "DEAD_URL=http://"+testenv.Address(t))
-	if output, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v: %v\n%s", cmd, err, output)
+			cmd := testenv.Command(tools+"node", "--test-reporter=spec", "testdata/"+file)
+			cmd.Env = append(os.Environ(), "PERMITD_URL="+server.URL, "DEAD_URL=http://"+testenv.Address(t))
+			if output, err := cmd.CombinedOutput(); err != nil {
+				t.Errorf("%v: %v\n%s", cmd, err, output)
+			}
+		})
 	}
 }

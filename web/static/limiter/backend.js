@@ -2,10 +2,10 @@
 
 import {isUnavailable, Problem} from "../permitd.js"
 import {onClose} from "./exchange.js"
-import {headersOf, Refused} from "./responses.js"
+import {enforcedIn, headersOf, Refused} from "./responses.js"
 import {builtin, performance, sleep, sleepInBackground, timers} from "./runtime.js"
 
-/** @import {Consumed, ConsumeRequest, Lease, Permitd, Request} from "../permitd.js" */
+/** @import {Balance, Consumed, ConsumeRequest, Lease, Permitd, Request} from "../permitd.js" */
 /** @import {Response} from "./responses.js" */
 
 /** @typedef {{rate?: string, concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings */
@@ -162,8 +162,8 @@ export class Backend {
     }
     const {budgets, trial, retry_after_ms: retryAfter = 0} = /** @type {any} */ (error)
     // A 429 would tell the user that it has called too often.
-    if (error.status === 503 || error.cause === "recovering") return new Refused(503, headersOf({retryAfter}))
-    return new Refused(429, headersOf({budgets, trial, retryAfter}))
+    if (error.status === 503 || error.cause === "recovering") return new Refused(503, headersOf({}, retryAfter))
+    return new Refused(429, headersOf((trial ? trial.enforced : budgets) ?? {}, retryAfter), {cause: error})
   }
 
   /**
@@ -208,6 +208,31 @@ export class Backend {
   }
 
   /**
+   * @param {Lease} lease Its balances stand in if the server is too old to peek.
+   * @param {string} semaphore
+   * @param {Request} request
+   * @returns {Promise<Record<string, Balance>>} the enforced budgets, of which there are none if the limiter fails open
+   */
+  async peekBeside(lease, semaphore, {rate, attributes, holder}) {
+    const answer = await this.ask("consume", semaphore, {rate, attributes, holder, wait: 0, peek: true}).catch(error => {
+      if (error.cause?.kind !== "upgrade_required") throw error
+      return lease
+    })
+    return answer ? enforcedIn(answer) : {}
+  }
+
+  /**
+   * Throws 422 if a cost is above the burst, which only the server knows.
+   * @param {string} semaphore
+   * @param {Request} request must cost more than is left, so that it pays nothing.
+   */
+  async checkBurst(semaphore, request) {
+    await this.ask("consume", semaphore, {...request, wait: 0}).catch(error => {
+      if (error.status === 422) throw error
+    })
+  }
+
+  /**
    * Fills the rates that an operator has set for a semaphore. Quotas and other budgets keep their balances.
    * @param {string} semaphore
    * @returns {Promise<void>} It fails if a caller's rate is in force, or if the token lacks the scope operate.
@@ -235,7 +260,7 @@ export class Backend {
 }
 
 /** @type {(status: number) => Refused} */
-const retryLater = status => new Refused(status, headersOf({retryAfter: 0}))
+const retryLater = status => new Refused(status, headersOf({}, 0))
 
 /** @type {(word: string) => string} quotes a word for POSIX shells and fish, which needs backslashes outside the quotes */
 const shellQuote = word => `'${word.replace(/['\\]/g, "'\\$&'")}'`

@@ -9,10 +9,11 @@ import {cutOff, responseOf} from "./responses.js"
 import {builtin, timers} from "./runtime.js"
 
 /** @import {Lease} from "../permitd.js" */
+/** @import {Hold} from "./hold.js" */
 /** @import {Response} from "./responses.js" */
 
-// After a response has closed, the limiter waits this long for invisible work, and for a handler that awaits the event
-// drain, which cannot come any more.
+// After a response has closed, the limiter waits this long for invisible work, and for a handler that probably awaits
+// an event that cannot come any more, such as drain or the end of a piped stream.
 const guessTimeMax = 30_000
 // For any other async handler it waits this long, so that a long call to a provider is still settled.
 const handlerTimeMax = 10 * 60_000
@@ -64,9 +65,8 @@ const isHijacked = reply => Object.create(reply, {raw: {value: {}}}).sent
 
 /** Exchange is a request that takes leases, with its response. */
 export class Exchange {
-  /** @type {Map<string, Hold>} It has the holds by semaphore. */
-  holds = new Map()
-  #response
+  /** @type {Hold[]} */
+  #holds = []
   /** @type {any} It is undefined outside Fastify. */
   #reply
   /** @type {Promise<unknown>} */
@@ -74,7 +74,8 @@ export class Exchange {
   /** @type {Set<object>} It has an item for each estimate that the program has yet to settle. */
   #unsettled = new Set()
   #hasResponded = false
-  // Fastify's idiom `return reply` ends a handler when its caller leaves, although its callbacks work on.
+  #wasPiped = false
+  // After Fastify's idiom `return reply`, a hang-up ends the handler too early, or in newer versions never.
   #awaitsReply = false
   /** @type {unknown} It is the trace of the handler if that has ended after the response closed. */
   #outlasted
@@ -84,9 +85,12 @@ export class Exchange {
   /** @param {any} reply is Node's response or Fastify's reply. */
   constructor(reply) {
     const response = responseOf(reply)
-    this.#response = response
+    this.response = response
     // A stream that is piped into a closed response neither sends the headers nor ends the response.
-    response.once("pipe", () => this.#noteResponse())
+    response.once("pipe", () => {
+      this.#wasPiped = true
+      this.#noteResponse()
+    })
     if (reply === response) return
     this.#reply = reply
     beforeCalls(reply, "then", () => this.#awaitsReply = true)
@@ -103,6 +107,11 @@ export class Exchange {
     return responseOf(reply)[exchangeKey] ??= new Exchange(reply)
   }
 
+  /** @type {(response: Response) => boolean} It is true if the response's request has asked for a lease. */
+  static exists(response) {
+    return isTracing && Boolean(response?.[exchangeKey])
+  }
+
   /**
    * Runs a request's admissions one after another, so that none waits for the permit that another is about to get.
    * @template T
@@ -113,20 +122,24 @@ export class Exchange {
     return this.#lastAdmission = this.#lastAdmission.then(admit, admit)
   }
 
+  /** @type {(semaphore: string) => Hold | undefined} */
+  holdOf(semaphore) {
+    return this.#holds.find(hold => hold.semaphore === semaphore)
+  }
+
   /**
    * Keeps a hold until the response and the handler have ended, and then ends it.
-   * @param {string} semaphore
    * @param {Hold} hold
    */
-  keep(semaphore, hold) {
-    this.holds.set(semaphore, hold)
-    if (this.holds.size === 1) onClose(this.#response, () => this.#awaitEnd())
+  keep(hold) {
+    this.#holds.push(hold)
+    if (this.#holds.length === 1) onClose(this.response, () => this.#awaitEnd())
   }
 
   /** @param {Lease} lease If it is lost before the response is complete, the response is cut off. */
   cutOffAtLossOf({signal}) {
     const cutOffIfLost = () => {
-      if (signal.reason instanceof LostError && !isClosed(this.#response)) cutOff(this.#response)
+      if (signal.reason instanceof LostError && !isClosed(this.response)) cutOff(this.response)
     }
     cutOffIfLost()
     signal.addEventListener("abort", cutOffIfLost)
@@ -145,8 +158,8 @@ export class Exchange {
   /** @param {any} trace is that of a handler which has begun or ended. */
   noteHandler(trace) {
     // A handler that has ended before the response, or before its admission, has left work behind.
-    const outlasts = trace[endedKey] && this.holds.size > 0 && !this.#awaitsReply && isClosed(this.#response)
-    if (outlasts && trace === this.#response[handlerKey]) this.#outlasted = trace
+    const outlasts = trace[endedKey] && this.#holds.length > 0 && !this.#awaitsReply && isClosed(this.response)
+    if (outlasts && trace === this.response[handlerKey]) this.#outlasted = trace
     this.#wake()
   }
 
@@ -157,10 +170,10 @@ export class Exchange {
 
   /** Begins when the response closes, and ends all holds. */
   async #awaitEnd() {
-    const isComplete = this.#response.writableEnded
+    const isComplete = this.response.writableEnded
     // A closed response has no event for these calls, and with HTTP/2 they change none of its fields.
     for (const name of isComplete ? [] : ["writeHead", "end"]) {
-      beforeCalls(this.#response, name, () => this.#noteResponse())
+      beforeCalls(this.response, name, () => this.#noteResponse())
     }
     // A later listener of the same close may still settle, as the callback of pipeline does.
     if (this.#unsettled.size > 0) await new Promise(resolve => timers.setImmediate(resolve))
@@ -174,8 +187,7 @@ export class Exchange {
       await new Promise(resolve => this.#wake = () => resolve(undefined))
     }
     timers.clearTimeout(clock)
-    for (const hold of this.holds.values()) hold.end()
-    this.holds.clear()
+    for (const hold of this.#holds.splice(0)) hold.end()
   }
 
   /**
@@ -183,9 +195,12 @@ export class Exchange {
    * @returns {number} how long after the close the holds may last, by what is known now
    */
   #patience(isComplete) {
-    const response = this.#response
+    const response = this.response
     const handler = response[handlerKey]
-    if (isRunning(handler)) return response.listenerCount("drain") > 0 ? guessTimeMax : handlerTimeMax
+    if (isRunning(handler) && (isComplete || !this.#awaitsReply)) {
+      const seemsStuck = response.listenerCount("drain") > 0 || this.#wasPiped && !isComplete
+      return seemsStuck ? guessTimeMax : handlerTimeMax
+    }
     if (isComplete || handler && handler === this.#outlasted) return 0
     const hasResponded = this.#hasResponded || response.headersSent || this.#isUpgraded
     return hasResponded && this.#unsettled.size === 0 ? 0 : guessTimeMax
@@ -193,44 +208,9 @@ export class Exchange {
 
   /** A WebSocket answers its request on the socket, and leaves the response unused. */
   get #isUpgraded() {
-    const {upgrade, headers} = this.#response.req
+    const {upgrade, headers} = this.response.req
     // The request of Fastify's injectWS has only headers.
     return Boolean(upgrade ?? headers.upgrade) && (!this.#reply || isHijacked(this.#reply))
-  }
-}
-
-/** Hold is what one request holds of one semaphore. */
-export class Hold {
-  #used
-  #onEnd
-
-  /**
-   * @param {Lease | undefined} lease is undefined if the request has passed in an outage.
-   * @param {Record<string, number>} paid is the lease's cost.
-   * @param {() => void} [onEnd]
-   */
-  constructor(lease, paid, onEnd) {
-    this.lease = lease
-    this.#used = {...paid}
-    this.#onEnd = onEnd
-  }
-
-  /**
-   * Corrects one of the request's costs. A consume cannot be corrected, so the lease takes its corrections too.
-   * @param {string} budget
-   * @param {number} difference
-   */
-  correct(budget, difference) {
-    const used = (this.#used[budget] ?? 0) + difference
-    this.lease?.settle({[budget]: Math.max(0, used)})
-    this.#used[budget] = used
-  }
-
-  end() {
-    this.#onEnd?.()
-    if (!this.lease) return
-    // Nobody is left to hear of a failed release, and the lease then ends with its TTL.
-    Reflect.apply(this.lease.release, this.lease, [Symbol.for("permitd.byLimiter")]).catch(() => {})
   }
 }
 

@@ -2,7 +2,7 @@
 
 import {builtin, sleepInBackground} from "./runtime.js"
 
-/** @import {Balance} from "../permitd.js" */
+/** @import {Balance, Consumed, Lease} from "../permitd.js" */
 /** @import * as api from "../limiter.js" */
 
 /** @typedef {any} Response It is a ServerResponse of Node, whose types this package does not depend on. */
@@ -12,14 +12,17 @@ const awaitTimeMax = 5000
 // headerIntegerMax is the largest integer of a structured field (RFC 9651).
 const headerIntegerMax = 999_999_999_999_999
 
+const trialKey = Symbol.for("permitd.trial")
+
 /** @implements {api.Refused} */
 export class Refused extends Error {
   /**
    * @param {number} status
    * @param {Record<string, string>} [headers]
+   * @param {ErrorOptions} [options]
    */
-  constructor(status, headers = {}) {
-    super(status === 429 ? "too many requests" : "the request is refused")
+  constructor(status, headers = {}, options) {
+    super(status === 429 ? "too many requests" : "the request is refused", options)
     this.name = "Refused"
     this.status = status
     this.statusCode = status
@@ -29,20 +32,25 @@ export class Refused extends Error {
   }
 }
 
+/**
+ * @param {Lease | Consumed} answer
+ * @returns {Record<string, Balance>} its budgets that are enforced. Callers must not slow down for a mere trial.
+ */
+export const enforcedIn = answer => {
+  const trial = Reflect.get(answer, trialKey)
+  return (trial ? trial.enforced : answer.budgets) ?? {}
+}
+
 /** @type {(reply: any) => Response} It takes Node's response, Fastify's reply, or undefined. */
 export const responseOf = reply => reply?.setHeader ? reply : reply?.raw
 
 /**
  * Returns all headers of an admission or a refusal. The RateLimit headers are those of server/internal/ratelimit.
- * @param {object} answer
- * @param {Record<string, Balance>} [answer.budgets]
- * @param {{enforced?: Record<string, Balance>}} [answer.trial] says that the semaphore only observes. Callers must not
- *   slow down for a budget that is not enforced.
- * @param {number} [answer.retryAfter] is present if waiting can help. With 0, the caller waits for the least time.
+ * @param {Record<string, Balance>} budgets
+ * @param {number} [retryAfter] is present if waiting can help. With 0, the caller waits for the least time.
  * @returns {Record<string, string>}
  */
-export function headersOf({budgets: all, trial, retryAfter}) {
-  const budgets = (trial ? trial.enforced : all) ?? {}
+export function headersOf(budgets, retryAfter) {
   let policies = ""
   let limits = ""
   for (const name of Object.keys(budgets).sort()) {

@@ -3,59 +3,15 @@ import assert from "node:assert/strict"
 import {spawnSync} from "node:child_process"
 import {subscribe} from "node:diagnostics_channel"
 import {once} from "node:events"
-import {createServer} from "node:http"
 import http2 from "node:http2"
 import {connect} from "node:net"
 import {Readable} from "node:stream"
 import test from "node:test"
 import {setTimeout as sleep} from "node:timers/promises"
 import {Limiter} from "../../../../web/static/limiter.js"
-import {Permitd} from "../../../../web/static/permitd.js"
-import {requireTool} from "./orders.mjs"
-
-const express = requireTool("express")
-const fastify = requireTool("fastify")
-
-// A slow machine must not look like an outage.
-const patience = 60_000
-const hourly = {rate: "1/h", unavailableAfter: patience}
-const oneAtATime = {concurrency: 1, wait: patience, unavailableAfter: patience}
-
-function newClient(t) {
-  const permits = new Permitd()
-  t.after(() => permits.close())
-  return permits
-}
-
-/** Returns a function that returns the warnings so far. */
-function recordWarnings(t) {
-  const {mock} = t.mock.method(console, "warn", () => {})
-  return () => mock.calls.map(call => call.arguments[0])
-}
-
-/** Serves a handler for the rest of a test, and returns its URL. */
-async function serve(t, handler) {
-  const server = createServer(handler).listen(0, "127.0.0.1")
-  t.after(() => server.close().closeAllConnections())
-  await once(server, "listening")
-  return new URL(`http://127.0.0.1:${server.address().port}`)
-}
-
-async function callAPI(method, path, body) {
-  const request = {method, headers: {"Content-Type": "application/json"}, body: JSON.stringify(body)}
-  const response = await fetch(`${process.env.PERMITD_URL}/v1/${path}`, request)
-  assert.ok(response.ok, `${method} ${path}: got the status ${response.status}, want a success`)
-  return response.json()
-}
-
-/** Waits until so many permits are in use, but less long than the limiter waits for a handler that never responds. */
-async function awaitInUse(semaphore, want) {
-  for (const deadline = Date.now() + 25_000; ; await sleep(10)) {
-    const got = (await callAPI("GET", `semaphores/${encodeURIComponent(semaphore)}`)).status.in_use
-    if (got === want) return
-    assert.ok(Date.now() < deadline, `${semaphore} has ${got} permits in use, want ${want}`)
-  }
-}
+import {
+  awaitInUse, callAPI, express, fastify, hourly, listen, newClient, oneAtATime, patience, recordWarnings, serve,
+} from "./support.mjs"
 
 test("the constructor refuses what would not limit as expected", t => {
   const permits = newClient(t)
@@ -70,6 +26,8 @@ test("the constructor refuses what would not limit as expected", t => {
     [{rate: "5/m", concurrency: undefined}, /concurrency must be a whole number/],
     [{failOpen: "false"}, /failOpen must be true or false/],
     [{wait: "soon"}, /wait must be a duration/],
+    [{wait: -1}, /wait must be a duration/],
+    [{unavailableAfter: "-1s"}, /unavailableAfter must be a duration/],
     [{unavailableAfter: 0}, /unavailableAfter must be positive/],
     ["5/m", /takes options such as/],
     [new Map([["rate", "5/m"]]), /takes options such as/],
@@ -208,6 +166,165 @@ test("Express answers a Refused from admit", async t => {
   const [first, second] = [await fetch(url), await fetch(url)]
 
   assert.deepEqual([first.status, second.status, second.headers.has("Retry-After")], [200, 429, true])
+})
+
+test("a refusal replaces the 500 of an error handler, and no other status", async t => {
+  const limiter = new Limiter(newClient(t), "handled", hourly)
+  await limiter.admit("anna")
+  const inExpress = await serve(t, express().use(
+    (req, res) => limiter.admit("anna", {response: res}),
+    // eslint-disable-next-line no-unused-vars -- Express knows an error handler by its four parameters.
+    (error, req, res, next) => res.status(Number(req.query.status)).send("own body"),
+  ))
+  const inFastify = await listen(t, fastify()
+    .setErrorHandler((error, req, reply) => reply.code(Number(req.query.status)).send("own body"))
+    .get("/", (req, reply) => limiter.admit("anna", {response: reply})))
+
+  for (const url of [inExpress, inFastify]) {
+    const [replaced, kept] = [await fetch(`${url}?status=500`), await fetch(`${url}?status=402`)]
+
+    assert.deepEqual(
+      [replaced.status, replaced.statusText, replaced.headers.has("Retry-After"), await replaced.text(), kept.status],
+      [429, "Too Many Requests", true, "own body", 402])
+  }
+  await assert.rejects(limiter.admit("anna"), {status: 429, statusCode: 429})
+})
+
+test("Express is told once if callers can choose the address that is limited", async t => {
+  const warnings = recordWarnings(t)
+  const permits = newClient(t)
+  const statusesWith = async (name, trust, userOf) => {
+    const limit = new Limiter(permits, name, hourly).middleware(userOf)
+    const url = await serve(t, express().set("trust proxy", trust).use(limit, (req, res) => res.end()))
+    const call = async forged => (await fetch(url, {headers: {"X-Forwarded-For": `${forged}, 192.0.2.7`}})).status
+    return [await call("192.0.2.1"), await call("192.0.2.2")]
+  }
+
+  assert.deepEqual(await statusesWith("one-proxy", 1, req => req.ip), [200, 429])
+  assert.deepEqual(await statusesWith("by-id", true, () => "anna"), [200, 429])
+  assert.deepEqual(await statusesWith("any-proxy", true, req => req.ip), [200, 200])
+  assert.equal(warnings().length, 1)
+  assert.match(warnings()[0], /any-proxy limits by address, but with `trust proxy` set to true/)
+})
+
+test("the manual's trustProxy gives Fastify the address that the proxy saw", async t => {
+  const limiter = new Limiter(newClient(t), "fastify-proxy", hourly)
+  const app = fastify({trustProxy: "127.0.0.1"}).get("/", (req, reply) => limiter.admit(req.ip, {response: reply}))
+  const call = async chain => (await app.inject({url: "/", headers: {"X-Forwarded-For": chain}})).statusCode
+
+  const statuses = [await call("192.0.2.1, 192.0.2.7"), await call("192.0.2.2, 192.0.2.7"), await call("192.0.2.8")]
+
+  assert.deepEqual(statuses, [200, 429, 200])
+})
+
+test("a later middleware pays only the difference in each budget, and settles the whole", async t => {
+  const warnings = recordWarnings(t)
+  const budgets = {requests: {rate: "1/day", burst: 1000}, images: {rate: "1/day", burst: 10}}
+  await callAPI("PUT", "templates/again%2F*", {limit: 1, budgets})
+  const limiter = new Limiter(newClient(t), "again", {unavailableAfter: patience})
+  const [plain, costly] = [limiter.middleware(() => "anna"), limiter.middleware(() => "anna", {cost: 800})]
+  const url = await serve(t, express().use(plain, costly, limiter.middleware(() => "ben"), costly, plain, (req, res) => {
+    req.permitd.settle(100)
+    res.end()
+  }))
+
+  assert.equal((await fetch(url)).status, 200)
+
+  await awaitInUse("again/anna", 0)
+  const {requests, images} = await limiter.balances("anna")
+  assert.deepEqual([requests.remaining, images.remaining, warnings()], [900, 9, []])
+})
+
+test("admits that one request makes at once share its permit", async t => {
+  const limiter = new Limiter(newClient(t), "at-once", {...oneAtATime, rate: "9/day", wait: 0})
+  const url = await serve(t, express().use(async (req, response) => {
+    const [first, second] = await Promise.all([limiter.admit("anna", {response}), limiter.admit("anna", {response})])
+    response.json(first.lease === second.lease)
+  }))
+
+  const response = await fetch(url)
+
+  await awaitInUse("at-once/anna", 0)
+  assert.deepEqual([await response.json(), (await limiter.balances("anna")).requests.remaining], [true, 7])
+})
+
+for (const [name, options] of [["own-permit", oneAtATime], ["template-permit", {wait: patience}]]) {
+  test(`a further admit is paid or refused beside the request's ${name}`, async t => {
+    await callAPI("PUT", `templates/${name}%2F*`, {limit: 1, budgets: {requests: {rate: "100/8760h"}}})
+    const limiter = new Limiter(newClient(t), name, {...options, unavailableAfter: patience})
+    const url = await serve(t, express().use(async (req, response) => {
+      const statuses = []
+      for (const cost of [10, {requests: 50}, 50, 101, 40]) {
+        statuses.push(await limiter.admit("anna", {cost, response}).then(() => 200, refused => refused.status))
+      }
+      response.json(statuses)
+    }))
+
+    assert.deepEqual(await (await fetch(url)).json(), [200, 200, 429, 422, 200])
+
+    await awaitInUse(`${name}/anna`, 0)
+    assert.equal((await limiter.balances("anna")).requests.remaining, 0)
+  })
+}
+
+test("settle throws only if the program is wrong", async t => {
+  const limiter = new Limiter(newClient(t), "settles", {...hourly, rate: "100/day"})
+  const admissions = []
+  const url = await serve(t, async (req, response) => {
+    admissions.push(await limiter.admit("anna", {cost: 10, response}))
+    if (req.url === "/release") await admissions.at(-1).lease.release()
+    response.end()
+  })
+  await fetch(url)
+  await fetch(`${url}release`)
+  await awaitInUse("settles/anna", 0)
+  const [releasedByLimiter, releasedByProgram] = admissions
+  const withoutResponse = await limiter.admit("anna", {cost: 10})
+
+  releasedByLimiter.settle(0)
+  assert.throws(() => releasedByProgram.settle(0), /released already/)
+  assert.throws(() => withoutResponse.settle(0), /settle needs a call with a number as its cost/)
+  for (const used of [undefined, -1, 1.5, NaN, "5", {tokens: -1}]) {
+    assert.throws(() => releasedByLimiter.settle(used), /a cost must be a whole number/)
+  }
+  assert.equal((await limiter.balances("anna")).requests.remaining, 70)
+})
+
+test("a limiter without a rate resets a template's rates, and leaves its quota", async t => {
+  await callAPI("PUT", "templates/owned%2F*", {limit: 1, budgets: {
+    requests: {rate: "3/day"}, weekly: {rate: "9/168h", counts: "requests"}, plan: {quota: 50, per: "month"},
+  }})
+  const limiter = new Limiter(newClient(t), "owned", {unavailableAfter: patience})
+  const {mock} = t.mock.method(globalThis, "fetch")
+  await limiter.admit("anna/../ben?")
+
+  assert.equal(await limiter.reset("anna/../ben?"), true)
+
+  const {requests, weekly} = await limiter.balances("anna/../ben?")
+  const refilled = mock.calls.flatMap(call => JSON.parse(call.arguments[1].body ?? "{}").budget ?? [])
+  assert.deepEqual([requests.remaining, weekly.remaining, refilled], [3, 9, ["requests", "weekly"]])
+})
+
+test("a limiter with only a concurrency has nothing to read or reset", async t => {
+  const limiter = new Limiter(newClient(t), "rateless", oneAtATime)
+
+  assert.deepEqual([await limiter.balances("anna"), await limiter.reset("anna")], [{}, true])
+})
+
+test("only a limiter that takes leases has the frameworks trace their handlers", () => {
+  const program = `
+    import {hasSubscribers} from "node:diagnostics_channel"
+    import {Limiter} from "${import.meta.resolve("../../../../web/static/limiter.js")}"
+    import {Permitd} from "${import.meta.resolve("../../../../web/static/permitd.js")}"
+    const limiter = new Limiter(new Permitd(), "untraced", {rate: "9/h", cost: 2})
+    for (const cost of [undefined, {requests: 3}, 3]) {
+      limiter.middleware(() => "anna", {cost})
+      console.log(hasSubscribers("tracing:express.router.request:start"))
+    }`
+
+  const {stdout} = spawnSync(process.execPath, ["--input-type=module", "--eval", program], {encoding: "utf8"})
+
+  assert.equal(stdout, "false\nfalse\ntrue\n")
 })
 
 test("the middleware is also a hook of Fastify, and inject releases its permit", async t => {

@@ -1,0 +1,66 @@
+// This file keeps the account of a request's lease.
+//
+// A request can meet one limiter twice, as on a router and again on one of its routes. It would then wait for its own
+// permit even if it only wanted to pay, since a consume needs a free permit too. So the lease takes the further cost.
+// Say the lease has paid 1, and a later admit costs 800. If the user has 800 left, the release reports 801 as used.
+
+/** @import {Balance, Lease} from "../permitd.js" */
+
+/** @typedef {Record<string, number>} Amounts */
+
+/** @type {(budget: string) => string} The rates of a list are requests, requests2 and so on, and count one cost. */
+export const costNameOf = budget => budget.replace(/^requests\d+$/, "requests")
+
+/** @type {(cost: Amounts | undefined, name: string) => number} A budget that a request does not name costs 1. */
+export const amountIn = (cost, name) => cost?.[name] ?? 1
+
+/** Hold is what one request holds of one semaphore. */
+export class Hold {
+  #paid
+  /** @type {Amounts} It has what the release is to charge beyond #paid. A refund is negative. */
+  #owed = {}
+  #onEnd
+
+  /**
+   * @param {string} semaphore
+   * @param {Lease | undefined} lease is undefined if the request has passed in an outage.
+   * @param {Amounts} paid is the lease's cost.
+   * @param {() => void} [onEnd]
+   */
+  constructor(semaphore, lease, paid, onEnd) {
+    this.semaphore = semaphore
+    this.lease = lease
+    this.#paid = {...paid}
+    this.#onEnd = onEnd
+  }
+
+  /**
+   * Has the release charge more of a cost, or less if the amount is negative.
+   * @param {string} name
+   * @param {number} amount
+   */
+  owe(name, amount) {
+    const owed = (this.#owed[name] ?? 0) + amount
+    this.lease?.settle({[name]: Math.max(0, (this.#paid[name] ?? 0) + owed)})
+    this.#owed[name] = owed
+  }
+
+  /**
+   * @param {Record<string, Balance>} budgets are permitd's, which does not know what the request owes.
+   * @param {Amounts} cost
+   * @returns {Record<string, Balance>} the budgets without what is owed, and without that cost
+   */
+  budgetsAfter(budgets, cost) {
+    return Object.fromEntries(Object.entries(budgets).map(([budget, balance]) => {
+      const name = costNameOf(budget)
+      return [budget, {...balance, remaining: balance.remaining - (this.#owed[name] ?? 0) - (cost[name] ?? 0)}]
+    }))
+  }
+
+  end() {
+    this.#onEnd?.()
+    if (!this.lease) return
+    // Nobody is left to hear of a failed release, and the lease then ends with its TTL.
+    Reflect.apply(this.lease.release, this.lease, [Symbol.for("permitd.byLimiter")]).catch(() => {})
+  }
+}
