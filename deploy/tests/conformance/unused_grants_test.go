@@ -101,7 +101,9 @@ func freeUnusedGrantAfterAttach(t *testing.T, a *actor) {
 // takeOverCostlyJob acquires with the key of costlyJob over another connection.
 func takeOverCostlyJob(s *permitd, a *actor) *ask {
 	a.connect("ben", s.link(0).url, "")
-	call := a.request("ben", "llm", costlyJob)
+	job := costlyJob
+	job.TakeOver = true
+	call := a.request("ben", "llm", job)
 	call.expect("granted")
 	return call
 }
