@@ -25,6 +25,7 @@ linters:
         # These fail only after the release, and then log their error.
         - (*github.com/permitd/permitd/server/client.Lease).Settle
         - (*github.com/permitd/permitd/server/client.Lease).Backoff
+        - (*github.com/permitd/permitd/server/client.Lease).RelayBackoff
     errorlint:
       comparison: false # sentinels that are not wrapped are compared
       asserts: false

@@ -23,6 +23,9 @@ type Usage struct {
 	Used map[string]int64 `json:"used,omitempty"`
 	// Backoff asks that nothing be granted for this duration. It is cut to each semaphore's BackoffMax.
 	Backoff time.Duration `json:"backoff,omitempty"`
+	// Deliberate says that the program has asked for Backoff, which may then close a plain limit too. See
+	// budget_backoff.go.
+	Deliberate bool `json:"deliberate,omitempty"`
 	// Unfinished says that the work was interrupted, so that the request's Key is free at once, as after an expiry. It
 	// is ignored if the lease is revoked or its request named no Call.
 	Unfinished bool `json:"unfinished,omitempty"`
@@ -71,7 +74,8 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 	u.Used = withMeantNames(r.semaphores, u.Used)
 	permits := slices.Clone(r.lease.Permits)
 	for i, sem := range r.semaphores {
-		s.correctCost(sem, r.lease, r.grant(), &permits[i], u, refund)
+		own := Usage{Used: u.Used, Backoff: u.backoffAt(sem, r.lease, r.semaphores)}
+		s.correctCost(sem, r.lease, r.grant(), &permits[i], own, refund)
 	}
 	s.unscheduleAndClone(r).Permits = permits
 	r.usageReported = true
@@ -81,6 +85,7 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 func (s *State) refund(r *request) { s.settleUsage(r, Usage{}, true /* refund */) }
 
 // correctCost applies u or a refund to the budgets of one semaphore of the lease l, and replaces p.Cost and p.Unpaid.
+// u.Backoff must come from backoffAt.
 func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits, u Usage, refund bool) {
 	c := budget.Correction{
 		Grant:     g,
@@ -92,7 +97,7 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 		Cost:      maps.Clone(p.Cost),
 		Uncharged: map[string]int64{},
 	}
-	sem.budgets.Correct(&c, min(u.Backoff, sem.def.BackoffMax()))
+	sem.budgets.Correct(&c, u.Backoff)
 	sem.addedBalance().Correct(&c, 0 /* backoff */)
 	s.shareBalance(sem, p.Share).Correct(&c, 0 /* backoff */)
 	p.Cost = c.Cost
@@ -135,7 +140,7 @@ func (s *State) mayReportLate(r *request) bool {
 	takenForExpired := r.endCause == EndReleased && s.now-r.lease.Granted > r.lease.TTL/2
 	lost := r.endCause == EndExpired || r.endCause == EndBroken || r.releasedByConnection || takenForExpired
 	takesUsage := func(sem *semaphore) bool {
-		return sem.def.HasBudgets() || sem.def.BackoffMax() > 0 || sem.hasChargedAddedRates(r)
+		return sem.def.HasBudgets() || sem.expectsBackoff() || sem.hasChargedAddedRates(r)
 	}
 	return lost && !r.usageReported && slices.ContainsFunc(r.semaphores, takesUsage)
 }
@@ -148,7 +153,7 @@ func (s *State) releaseEnded(r *request, u Usage) (Released, error) {
 		if err := u.Validate(); err != nil {
 			return Released{}, err
 		}
-		result.Report = usageReport(r.semaphores, u)
+		result.Report = usageReport(r, u)
 		s.settleLateUsage(r, u)
 	}
 	if r.endCause == EndReleased {
@@ -177,7 +182,8 @@ func (s *State) settleLateUsage(r *request, u Usage) {
 			paid.Fence = 0
 		}
 		counted := p.realCost()
-		s.correctCost(sem, l, paid, &p, u, false /* refund */)
+		own := Usage{Used: u.Used, Backoff: u.backoffAt(sem, l, grantedBy)}
+		s.correctCost(sem, l, paid, &p, own, false /* refund */)
 		s.reportLateCost(l, &p, counted)
 	}
 }
@@ -287,16 +293,9 @@ func (r Report) orNil() *Report {
 }
 
 // usageReport returns warnings about the parts of u that are ignored or cut, or nil if there are none.
-func usageReport(semaphores []*semaphore, u Usage) *Report {
-	report := Report{Warnings: unknownCosts("used", semaphores, u.Used)}
-	sem := slices.MaxFunc(semaphores, func(a, b *semaphore) int {
-		return cmp.Compare(a.def.BackoffMax(), b.def.BackoffMax())
-	})
-	if most := sem.def.BackoffMax(); u.Backoff > 0 && most == 0 {
-		report.warn("backoff is ignored: the backoff_max of %s is 0s", sem.label())
-	} else if u.Backoff > most {
-		report.warn("backoff is cut to %v, the backoff_max of %s", most, sem.label())
-	}
+func usageReport(r *request, u Usage) *Report {
+	report := Report{Warnings: unknownCosts("used", r.semaphores, u.Used)}
+	r.warnOfBackoff(&report, u)
 	return report.orNil()
 }
 

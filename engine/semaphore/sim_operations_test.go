@@ -291,6 +291,28 @@ func (g *generator) correctCost(l *modelLease, used map[string]int64, sure bool)
 	}
 }
 
+// longestBackoff returns for how long the holder of l may close b, as the manual (budgets.md) says.
+func (g *generator) longestBackoff(l *modelLease, b *book, deliberate bool) time.Duration {
+	expected := func(b *book) (most time.Duration, isPlain bool) {
+		if own := b.LimitsOrNone().BackoffMax; own != nil {
+			return *own, false
+		}
+		return time.Minute, !b.HasBudgets()
+	}
+	if most, isPlain := expected(b); !isPlain {
+		return most
+	}
+	for _, p := range l.Permits {
+		if most, isPlain := expected(g.books[p.Semaphore]); !isPlain && most > 0 {
+			return 0
+		}
+	}
+	if !deliberate || !l.Holder.Trusted || b.ShareBy != "" || b.Policy.Name != "" {
+		return 0
+	}
+	return time.Minute
+}
+
 // release releases a random lease once or twice, sometimes with a report of usage or a backoff.
 func (g *generator) release() {
 	l := g.drawLease()
@@ -304,9 +326,10 @@ func (g *generator) release() {
 	}
 	if g.random.oneIn(10) {
 		u.Backoff = pick(g.random, time.Second, 30*time.Second)
+		u.Deliberate = u.Backoff == time.Second || g.calls%2 == 0
 		for _, p := range l.Permits {
 			b := g.books[p.Semaphore]
-			until := g.now + min(u.Backoff, b.BackoffMax())
+			until := g.now + min(u.Backoff, g.longestBackoff(l, b, u.Deliberate))
 			b.backoffUntil.least = max(b.backoffUntil.least, until)
 			b.backoffUntil.most = max(b.backoffUntil.most, until)
 		}

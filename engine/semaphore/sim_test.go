@@ -100,6 +100,7 @@ type generator struct {
 
 	// backoffMax is the BackoffMax of all drawn definitions, and templateMinHold is the MinHold of those under t/. They
 	// are fixed for a run, because the model cannot tell at which instant a sweep would bring a name a new value.
+	// In runs with the longest backoffMax, the declarations outside t/ have the default instead.
 	backoffMax, templateMinHold time.Duration
 }
 
@@ -207,6 +208,9 @@ func (g *generator) newID() string {
 func (g *generator) drawDefinition(name string, quick bool) Definition {
 	n := g.random.IntN
 	l := &Limits{BackoffMax: &g.backoffMax, Budgets: map[string]Budget{}}
+	if g.backoffMax == 20*time.Second && !strings.HasPrefix(name, "t/") && !strings.Contains(name, "*") {
+		l.BackoffMax = nil
+	}
 	d := Definition{Limit: 2 + n(4), TTL: time.Hour, MinHold: g.templateMinHold, Limits: l}
 	d.Paused = !quick && g.drawFeature("paused", 5)
 	if !strings.HasPrefix(name, "t/") {

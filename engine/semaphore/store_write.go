@@ -219,7 +219,8 @@ func (s *State) markSemaphoreDirty(sem *semaphore) {
 
 // hasUsage reports whether sem needs a usageRecord.
 func (s *State) hasUsage(sem *semaphore) bool {
-	return sem.def.Limits != nil || sem.hasAddedRates() || s.longWaiters(sem).Count > 0
+	backsOff := s.now < sem.budgets.BackoffUntil()
+	return sem.def.Limits != nil || sem.hasAddedRates() || backsOff || s.longWaiters(sem).Count > 0
 }
 
 func (s *State) markUsageDirty(sem *semaphore) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/permitd/permitd/deploy/internal/launch"
 	"github.com/permitd/permitd/deploy/internal/released"
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // proxyRefusals has a semaphore for each way to be refused. In the commands of setup, NAME stands for that semaphore.
@@ -59,6 +60,47 @@ func TestAProxyShowsEndUsersNoCommandAndTheSameStatuses(t *testing.T) {
 
 				if !strings.HasPrefix(detail+"\n", c.detail) || strings.Contains(detail, "permitd") {
 					t.Errorf("%s: got %q, want %q at its beginning, and no command", c.name, detail, c.detail)
+				}
+				process.Kill()
+			}
+		})
+	}
+}
+
+// The upstream answers each request with 429 and a Retry-After. Whatever the releases of the proxy and the server, that
+// closes a semaphore with backoff_max, and leaves a plain limit open.
+func TestAProxysBackoffClosesNoPlainLimit(t *testing.T) {
+	t.Parallel()
+	old := released.Last.NeedProgram(t)
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusTooManyRequests)
+		_, _ = w.Write([]byte("{}")) // The test sees a missing body.
+	}))
+	t.Cleanup(upstream.Close)
+	for name, programs := range map[string]struct{ proxy, server string }{
+		"the last release's proxy at today's server": {old, current},
+		"today's proxy at the last release's server": {current, old},
+		"today": {current, current},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := start(t, programs.server, "--data=:memory:")
+			run(t, 0, programs.server, "create", "plain", "1", "--url", s.url)
+			run(t, 0, programs.server, "create", "expecting", "1", "--backoff-max", "1h", "--url", s.url)
+			for semaphore, want := range map[string]bool{"plain": false, "expecting": true} {
+				process := launch.Start(t, exec.Command(programs.proxy, "proxy", semaphore,
+					"--listen", "127.0.0.1:0", "--upstream", upstream.URL, "--url", s.url))
+				proxy := &server{t: t, url: process.AwaitLog(`proxy on (http://[\d.:]+)`)}
+
+				proxy.expect(http.StatusTooManyRequests, "GET /", "")
+
+				backoff := testenv.Await(t, "the backoff after the release", func() (float64, bool) {
+					got := s.expect(http.StatusOK, "GET /v1/semaphores/"+semaphore, "")
+					return got.number("status.backoff_ms"), got.text("status.in_use") == "0"
+				})
+				if (backoff > 0) != want {
+					t.Errorf("%s: got a backoff of %v ms, want one: %v", semaphore, backoff, want)
 				}
 				process.Kill()
 			}

@@ -116,6 +116,8 @@ var commonScenarios = []scenario{
 	{"settle across a cut, and when closed", library, settle},
 	{"ask for a backoff", library, backOff},
 	{"fail to settle only after the program's own release", library, settleTooLate},
+	{"ask for a backoff at a plain limit", library, backOffAtAPlainLimit},
+	{"leave out deliberate for a server without that feature", library, backOffAtAnOlderServer},
 	{"consume, warn once, and settle a lease that was lost", library, consume},
 	{"name a rate", 0, nameRate},
 	{"consume at a rate that they name", library, consumeAtRate},

@@ -34,6 +34,17 @@ func TestAllClientsSpareBusyServersAlike(t *testing.T) {
 // validityOf returns the validity that grantAll gives a lease.
 func validityOf(ttl time.Duration) time.Duration { return ttl * 9 / 10 }
 
+// grant answers the acquire or the attach m with a lease of gpu.
+func (p *peer) grant(m message, ttl time.Duration) {
+	p.grantedAt.Store(new(time.Now()))
+	p.send(message{
+		"type": "granted", "ref": m["ref"], "id": "id", "lease": "id.secret", "fence": 1, "holder": "anna",
+		"permits":  []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
+		"clock_ms": time.Now().UnixMilli(), "ttl_ms": ttl.Milliseconds(),
+		"validity_ms": validityOf(ttl).Milliseconds(),
+	})
+}
+
 // grantAll grants each acquire and attach with a TTL, and confirms each release.
 func (p *peer) grantAll(ttl time.Duration, granted func()) {
 	p.hasLeader = true
@@ -42,13 +53,7 @@ func (p *peer) grantAll(ttl time.Duration, granted func()) {
 			p.send(message{"type": "released", "ref": m["ref"]})
 			return
 		}
-		p.grantedAt.Store(new(time.Now()))
-		p.send(message{
-			"type": "granted", "ref": m["ref"], "id": "id", "lease": "id.secret", "fence": 1, "holder": "anna",
-			"permits":  []message{{"semaphore": "gpu", "requested": 1, "weight": 1, "slots": []int{0}}},
-			"clock_ms": time.Now().UnixMilli(), "ttl_ms": ttl.Milliseconds(),
-			"validity_ms": validityOf(ttl).Milliseconds(),
-		})
+		p.grant(m, ttl)
 		granted()
 	})
 }

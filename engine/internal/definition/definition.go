@@ -155,12 +155,13 @@ func (d *Definition) AllBudgets(yield func(string, budget.Budget) bool) {
 	}
 }
 
-// BackoffMax is the longest backoff that a release may ask for. The default is a minute with budgets, and 0 without.
+// BackoffMax is the longest backoff that a release may ask for. The default is a minute. But a semaphore
+// without budgets that has tenants or a policy is likely to serve strangers, so its default is 0.
 func (d Definition) BackoffMax() time.Duration {
 	switch l := d.LimitsOrNone(); {
 	case l.BackoffMax != nil:
 		return *l.BackoffMax
-	case d.HasBudgets():
+	case d.HasBudgets() || (d.ShareBy == "" && d.Policy.Name == ""):
 		return time.Minute
 	}
 	return 0
@@ -183,7 +184,7 @@ func (d Definition) WithDefaults() Definition {
 	d.Limit = cmp.Or(d.Limit, len(l.Slots))
 	if d.HasBudgets() {
 		d.Limit = cmp.Or(d.Limit, LimitMax)
-	} else if len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots) == 0 && d.BackoffMax() == 0 {
+	} else if len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots) == 0 && l.BackoffMax == nil {
 		d.Limits = nil
 	}
 	return d

@@ -66,6 +66,8 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"edit llm", 64, "nothing to change"},
 		{"edit llm +1 --backoff-max 1h --share-override acme=", 0, "llm\t6\t"},
 		{"get llm", 0, "share_max    1\nbudget       tokens=1/24h,burst=100\nburst        tokens=100\nbackoff_max  1h\n"},
+		{"create lock 1 --backoff-max 0", 0, "lock\t1\t"},
+		{"get lock", 0, "backoff_max  0s\n"},
 		{"release LEASE --used tokens=10 --backoff 1h", 0, ""},
 		{"get llm", 0, "balance      tokens=90\n"},
 		{"ls llm", 0, "\tbackoff for "},

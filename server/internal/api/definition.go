@@ -153,8 +153,8 @@ func (b *Binding) toEngine() engine.Binding {
 type Limits struct {
 	// The rates and quotas that every request pays, by name. There can be up to 8.
 	Budgets map[string]*Budget `json:"budgets,omitempty"`
-	// The longest backoff that a release may ask for, up to `24h`. Default: `1m` with budgets, and otherwise `0s`,
-	// which ignores backoffs.
+	// The longest backoff that a release may ask for, up to `24h`. `0s` refuses backoffs. Default: `1m`, but `0s` if
+	// there is `share_by` or a policy, and no budget.
 	BackoffMax *Duration `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"`
 	// Caps for up to 1,000 single tenants, which replace `share_max`.
 	ShareOverrides map[string]*int `json:"share_overrides,omitempty"`

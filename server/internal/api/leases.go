@@ -25,9 +25,9 @@ type ReleaseRequest struct {
 	Backoff Duration `json:"backoff,omitempty" swaggertype:"string" example:"20s"`
 }
 
-// Usage returns what the release reports about the work.
+// Usage returns what the release reports about the work. A backoff over REST is always deliberate.
 func (q *ReleaseRequest) Usage() semaphore.Usage {
-	return semaphore.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff)}
+	return semaphore.Usage{Used: q.Used, Backoff: time.Duration(q.Backoff), Deliberate: q.Backoff > 0}
 }
 
 // RenewRequest makes a lease live longer.

@@ -47,7 +47,7 @@ const (
 // nested_in, for example, only if that feature is listed.
 var Features = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
-	"rate", "rate_list", "peek", "refill", "per_user",
+	"rate", "rate_list", "peek", "refill", "per_user", "deliberate",
 }
 
 // SemaphoreTopicPrefix and a name make the topic of a watch of one semaphore.
@@ -96,6 +96,9 @@ type (
 		// True if the work was interrupted, so that another call with the same `key` should do it again. It is ignored
 		// if the lease is revoked, or if its `acquire` had no `call`.
 		Unfinished bool `json:"unfinished,omitempty"`
+		// True if the program has asked for `backoff`, and does not just pass on each `Retry-After` as a proxy does.
+		// Without it, only a semaphore with a budget or with `backoff_max` backs off.
+		Deliberate bool `json:"deliberate,omitempty"`
 	}
 	RenewMessage struct {
 		Head
@@ -137,7 +140,7 @@ type (
 		// If the server is silent for more milliseconds than this, the connection is broken.
 		AliveMS int64 `json:"alive_ms"`
 		// Which of `revoke`, `budgets`, `consume`, `calls`, `exclusive_key`, `nested_in`, `release_call`,
-		// `unfinished`, `stay`, `rate`, `rate_list`, `peek`, `refill` and `per_user` the server supports.
+		// `unfinished`, `stay`, `rate`, `rate_list`, `peek`, `refill`, `per_user` and `deliberate` the server supports.
 		Features []string `json:"features"`
 		// An id that differs for each start of a server.
 		Replica string `json:"replica,omitempty"`

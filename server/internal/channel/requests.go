@@ -293,6 +293,7 @@ func (c *channel) release(m *api.ReleaseMessage) error {
 		}
 		usage := m.Usage()
 		usage.Unfinished = m.Unfinished
+		usage.Deliberate = m.Deliberate
 		c.hub.engine.ReleaseCallThen("", m.Lease, m.Call, m.Keep, usage, onReleased)
 	})
 }

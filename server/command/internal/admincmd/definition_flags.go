@@ -67,7 +67,7 @@ func addDefinitionFlags(cmd *cobra.Command) definitionFields {
 		fields.entrySetter("share_overrides", number))
 	fields.addBudgetFlags(flags)
 	add("backoff-max", text,
-		"the longest `duration` of a backoff (default: 1m with budgets, otherwise 0)")
+		"the longest `duration` of a backoff (default: 1m, but 0 with tenants or a policy and no budget)")
 	add("slots", list,
 		"comma-separated `names` of the permits; their count sets the limit")
 	add("disabled-slots", list,

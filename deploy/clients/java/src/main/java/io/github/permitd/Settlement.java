@@ -2,6 +2,7 @@ package io.github.permitd;
 
 import java.time.Duration;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 
 /** What the program has noted for the release of a lease: its real costs, and a backoff. Any thread may use it. */
@@ -24,12 +25,15 @@ final class Settlement {
         return usedByBudget.isEmpty() && backoff.isEmpty();
     }
 
-    void addTo(Map<String, Object> release) {
+    void addTo(Map<String, Object> release, List<String> features) {
         if (!usedByBudget.isEmpty()) {
             release.put("used", usedByBudget);
         }
         if (!backoff.isEmpty()) {
             release.put("backoff", backoff);
+            if (features.contains("deliberate")) {
+                release.put("deliberate", true);
+            }
         }
     }
 
