@@ -214,7 +214,8 @@ export class Backend {
    * @returns {Promise<Record<string, Balance>>} the enforced budgets, of which there are none if the limiter fails open
    */
   async peekBeside(lease, semaphore, {rate, attributes, holder}) {
-    const answer = await this.ask("consume", semaphore, {rate, attributes, holder, wait: 0, peek: true}).catch(error => {
+    const peek = {rate, attributes, holder, wait: 0, peek: true}
+    const answer = await this.ask("consume", semaphore, peek).catch(error => {
       if (error.cause?.kind !== "upgrade_required") throw error
       return lease
     })

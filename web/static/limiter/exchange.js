@@ -122,9 +122,9 @@ export class Exchange {
     return this.#lastAdmission = this.#lastAdmission.then(admit, admit)
   }
 
-  /** @type {(semaphore: string) => Hold | undefined} */
+  /** @type {(semaphore: string) => Hold | undefined} It skips a lease that the program has released, or has lost. */
   holdOf(semaphore) {
-    return this.#holds.find(hold => hold.semaphore === semaphore)
+    return this.#holds.find(hold => hold.semaphore === semaphore && !hold.lease?.signal.aborted)
   }
 
   /**

@@ -267,6 +267,30 @@ for (const [name, options] of [["own-permit", oneAtATime], ["template-permit", {
   })
 }
 
+test("a request that has released its permit can take another", async t => {
+  const limiter = new Limiter(newClient(t), "anew", {...oneAtATime, rate: "9/day"})
+  const url = await serve(t, express().use(limiter.middleware(() => "anna"), async ({permitd: {lease}}, response) => {
+    await lease.release()
+    response.json((await limiter.admit("anna", {response})).lease.validity() > 0)
+  }))
+
+  assert.equal(await (await fetch(url)).json(), true)
+})
+
+test("reset sends the client's token to the route for refills", async t => {
+  await callAPI("PUT", "templates/signed%2F*", {limit: 1, budgets: {requests: {rate: "3/day"}}})
+  const warnings = recordWarnings(t)
+  const limiter = new Limiter(newClient(t, {token: async () => "secret\n"}), "signed", hourly)
+  await limiter.admit("anna")
+  const forbid = async () => Response.json({status: 403, kind: "forbidden"}, {status: 403})
+  const {mock} = t.mock.method(globalThis, "fetch", forbid)
+
+  assert.deepEqual([await limiter.reset("anna"), await limiter.reset("anna")], [false, false])
+
+  assert.equal(mock.calls[0].arguments[1].headers.authorization, "Bearer secret")
+  assert.deepEqual(warnings().filter(text => text.includes("signed cannot reset")).length, 1)
+})
+
 test("settle throws only if the program is wrong", async t => {
   const limiter = new Limiter(newClient(t), "settles", {...hourly, rate: "100/day"})
   const admissions = []

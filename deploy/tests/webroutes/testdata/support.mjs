@@ -14,8 +14,8 @@ export const patience = 60_000
 export const hourly = {rate: "1/h", unavailableAfter: patience}
 export const oneAtATime = {concurrency: 1, wait: patience, unavailableAfter: patience}
 
-export function newClient(t) {
-  const permits = new Permitd()
+export function newClient(t, options) {
+  const permits = new Permitd(undefined, options)
   t.after(() => permits.close())
   return permits
 }
