@@ -41,6 +41,8 @@ func (s *State) RefillNewNames(now time.Duration) (wasEmptied bool) {
 	if s.recentLoss() == 0 {
 		return false
 	}
+	s.formerAmounts.AnyUntil = s.ledger.Emptied + budget.LossKept
+	s.storeFormerAmounts()
 	s.ledger.Emptied = 0
 	s.storeTopUpKeysAgain()
 	return true

@@ -78,7 +78,9 @@ func (s *State) Put(
 		sem.budgets = budget.Balance{OnChange: sem.budgets.OnChange}
 	}
 	named := sem.named()
-	if !sem.declared {
+	if sem.declared {
+		s.retireAmounts(name, &sem.def, &d)
+	} else {
 		sem.declared = true
 		sem.undeclared = false
 		sem.template = ""
@@ -218,6 +220,7 @@ func (s *State) Delete(now time.Duration, name string, c Condition, breaking boo
 		return sem.busy() || sem.hasAddedRates() || sem.budgets.FullAt() > s.now || s.firstShareBalance(name) != nil
 	}
 	if sem.declared && !breaking && hasState() && s.templates.match(name) != nil {
+		s.retireAmounts(name, &sem.def, nil /* replacement */)
 		sem.declared = false
 		sem.undeclared = true // Until applyTemplates, the declaration must not pass for what requests have named.
 		s.indexException(sem)

@@ -45,6 +45,7 @@ func (s *State) Undeclare(now time.Duration, at time.Time, name string, c Condit
 		return Semaphore{}, invalid("definition", "callers can name only a limit and a rate, "+
 			"so the other settings of %s would be lost; remove them first", name)
 	}
+	s.retireAmounts(name, &sem.def, nil /* replacement */)
 	s.disown(sem)
 	sem.undeclared = true
 	sem.changedAt, sem.changedBy = at, by

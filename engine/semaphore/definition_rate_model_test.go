@@ -63,8 +63,10 @@ func (side *modelSide) refillTime() time.Duration {
 // rateModel sends requests with alternating rates for the name api, and predicts its rates and their balances.
 type rateModel struct {
 	*workload
-	random dice
-	lists  [][]Budget
+	// repeats counts the calls that have repeated each key since it was charged, under this leader.
+	repeats map[key]int
+	random  dice
+	lists   [][]Budget
 	// underTemplate says that a template without a rate defines api. Requests without a rate then pay nothing.
 	underTemplate bool
 
@@ -86,16 +88,18 @@ type rateModel struct {
 func TestSimulationOfAlternatingRates(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		m := &rateModel{workload: newWorkload(t), random: random, waiters: map[string]Acquire{}, seen: map[string]int{}}
+		m.repeats = map[key]int{}
 		m.underTemplate = random.oneIn(2)
 		if m.underTemplate {
 			m.define("a*", Definition{Limit: 1000})
+			m.pass(0) // The first backup must have the template.
 		}
 		rate := func(amount int64, per time.Duration, burst int64) Budget {
 			return Budget{Amount: amount, Per: per, Burst: burst}
 		}
 		outcomes := []string{
 			"replaced", "returned", "returned again", "silent", "forgotten", "prepaid", "waited", "replayed", "refused",
-			"lost", "peeked", "refilled",
+			"lost", "peeked", "refilled", "replayed too often",
 		}
 		for round := 0; slices.ContainsFunc(outcomes, func(what string) bool { return m.seen[what] == 0 }); round++ {
 			if round == 20 {
@@ -119,6 +123,7 @@ func (m *rateModel) runWith(longestPause time.Duration, lists ...[]Budget) {
 			m.loseData()
 		case m.random.oneIn(60):
 			m.failover()
+			clear(m.repeats)
 			m.adoptStoredBalances()
 			m.forgetSides()
 			m.resendWaiters()
@@ -164,7 +169,7 @@ func (m *rateModel) ask() {
 	}
 	a := m.newRequest(rates)
 	if m.random.oneIn(5) {
-		a.Key = fmt.Sprint("k", m.random.IntN(8))
+		a.Key = fmt.Sprint("k", m.random.IntN(1+m.random.IntN(8)))
 	} else {
 		a.Consume = !m.random.oneIn(8)
 		a.Cost = map[string]int64{rateBudget: 1 + m.random.Int64N(3)}
@@ -214,6 +219,11 @@ func (m *rateModel) peekOrRefill() {
 // send enters a request in the model, and passes it to the state.
 func (m *rateModel) send(a Acquire) {
 	repeated, _ := m.state.findRepeated(&a)
+	if repeated != nil && repeated.wasConsumed() && a.Key != "" {
+		m.repeat(a)
+		return
+	}
+	delete(m.repeats, key{a.Holder.Principal, a.Key})
 	var want *Error
 	switch {
 	case repeated != nil:
@@ -226,6 +236,27 @@ func (m *rateModel) send(a Acquire) {
 		m.name(a.rates())
 	}
 	m.callers[a.ID] = func(e Event) { m.judge(a, e, want) }
+	m.state.Acquire(m.now, a)
+	m.pass(0)
+}
+
+// repeat sends a consume whose key the state knows. It is refused exactly if the free repeats are used up, unless it is
+// a numbered retry.
+func (m *rateModel) repeat(a Acquire) {
+	k := key{a.Holder.Principal, a.Key}
+	isRetry := m.random.oneIn(4)
+	if isRetry {
+		a.Call = Call{ID: a.ID, Attempt: 2}
+	} else {
+		m.repeats[k]++
+	}
+	wantRefusal := !isRetry && m.repeats[k] > 4
+	m.callers[a.ID] = func(e Event) {
+		if wantRefusal != (e.Refused != nil) || (!wantRefusal && (e.Granted == nil || !e.Granted.Replayed)) {
+			m.Fatalf("%+v after %d repeats: got %+v, want a refusal: %v", a, m.repeats[k], e, wantRefusal)
+		}
+		m.seen["replayed"+textIf(wantRefusal, " too often")]++
+	}
 	m.state.Acquire(m.now, a)
 	m.pass(0)
 }
@@ -445,6 +476,7 @@ func (m *rateModel) forgetSides() {
 // loseData has a new leader load the backup, which may have older rates, or lack the name.
 func (m *rateModel) loseData() {
 	m.seen["lost"]++
+	clear(m.repeats)
 	m.records = maps.Clone(m.backup)
 	m.state = nextLeader(m, m.state, m.now, m.records)
 	m.state.EmptyBudgets()

@@ -84,6 +84,8 @@ func CheckRecord(key, value string) (err error) {
 		_, err = decode[Template](value)
 	case topUpKeyPrefix:
 		_, err = decode[topUpKey](value)
+	case formerAmountsKey:
+		_, err = decode[formerAmounts](value)
 	case tombstone.RecordPrefix:
 		err = tombstone.CheckRecord(value, len(endings))
 	case revisionPrefix, fenceKey, longestKey, emptiedKey, budget.DateKey:
@@ -132,6 +134,7 @@ func (s *State) Load(now time.Duration, term int64, records map[string]string) e
 	s.ledger.Emptied = time.Duration(number(emptiedKey))
 	reportProblem(budget.DateKey, s.ledger.Load(budget.DateKey, cmp.Or(records[budget.DateKey], "0")))
 	longest := time.Duration(number(longestKey)) * time.Millisecond
+	reportProblem(formerAmountsKey, s.restoreFormerAmounts(records[formerAmountsKey]))
 	restore(revisionPrefix, s.restoreRev)
 	restore(definition.RecordPrefix, func(hash, value string) error {
 		return s.definitions.Load(definition.RecordPrefix+hash, value)

@@ -35,6 +35,8 @@ const (
 	templatePrefix = "t/"
 	// emptiedKey has the time of State.EmptyBudgets, in nanoseconds on the leader's clock.
 	emptiedKey = "emptied"
+	// formerAmountsKey has State.formerAmounts.
+	formerAmountsKey = "amounts"
 	// topUpKeyPrefix is followed by TopUp.keyHash.
 	topUpKeyPrefix = "k/"
 )

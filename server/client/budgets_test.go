@@ -107,10 +107,11 @@ func TestANameForEachUserLogsEachMistakeOnce(t *testing.T) {
 	testenv.NoError(t, err)
 	for _, user := range []string{"ann", "bob", "ann", "bob", "eve"} {
 		for _, rate := range []string{"100/day", "500/h"} {
-			_, err := c.Consume(t.Context(), "login/"+user, client.Request{Rate: rate, Permits: 2})
+			_, err := c.Consume(t.Context(), "login/"+user, client.Request{Rate: rate})
 			testenv.NoError(t, err)
 		}
-		_, err := c.Consume(t.Context(), "llm/"+user, client.Request{Rate: "100/day", Cost: tokens(5)})
+		cost := map[string]int64{"requests": 1, "tokens": 5}
+		_, err := c.Grant(t.Context(), "llm/"+user, client.Request{Rate: "100/day", Cost: cost, Permits: 2})
 		testenv.NoError(t, err)
 	}
 	c.Close() // It waits for the log.

@@ -270,11 +270,39 @@ func TestARateIsAddedUnlessADeclaredRateCountsRequests(t *testing.T) {
 
 func TestOnlyACostThatCanBeABudgetGetsADeclaration(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
-		assert.Contains(t, s.consume(200, "rate=9/h,burst=5&limit=2&cost.in=5&cost.out=6"),
+		assert.Contains(t, s.consume(400, "rate=9/h,burst=5&limit=2&cost.in=5&cost.out=6"),
 			"--rate 9/1h0m0s,burst=5 --limit 2 --budget in=9/1h0m0s,burst=5 --budget out=5000/1h0m0s`")
-		got := s.consume(200, `{"cost":{"a; b":5}}`)
+		got := s.consume(200, `{"rate":"9/h","cost":{"requests":1,"a; b":5}}`)
 		assert.Contains(t, got, "is ignored")
 		assert.Lacks(t, got, "permitd template")
+	})
+}
+
+func TestAnAmountThatTheRequestsRateWouldIgnoreIsRefused(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		assert.Contains(t, s.consume(400, "rate=1000/h&cost.tokens=500"), "give the amount as the cost requests")
+		assert.Contains(t, s.consume(400, "rate=1000/h&permits=500"), "give the cost requests=500")
+		s.operate(400, "POST", db+"/acquire", `{"rate":"1000/h","cost":{"tokens":500}}`)
+		s.operate(404, "GET", db, "")
+
+		s.consume(200, "rate=1000/h&cost.tokens=0")
+		s.consume(200, "rate=1000/h&cost.requests=999")
+		s.consume(429, "rate=1000/h&cost.requests=1&cost.tokens=500")
+	})
+}
+
+func TestAUsersNameAsTheKeyDoesNotLiftARate(t *testing.T) {
+	onRateServer(t, func(t *testing.T, s rateServer) {
+		for range 5 {
+			s.consume(200, "rate=5/m&key=anna")
+		}
+		time.Sleep(10 * time.Second)
+
+		got := s.consume(429, "rate=5/m&key=anna")
+
+		assert.Contains(t, got, `"kind":"no_permit"`, "try again in about 50s", "put the user into the name")
+		time.Sleep(51 * time.Second)
+		assert.Lacks(t, s.consume(200, "rate=5/m&key=anna"), "repeated")
 	})
 }
 

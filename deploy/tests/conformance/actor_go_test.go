@@ -115,6 +115,10 @@ func (j *goJob) settle(o order) (err error) {
 
 func (o order) consume(from *client.Client) {
 	request := client.Request{Cost: o.Request.Cost, Rate: o.Request.Rate, Peek: o.Request.Peek, Refill: o.Request.Refill}
+	request.Key = o.Request.Key
+	if o.Request.Wait != "" {
+		request.Wait = must(time.ParseDuration(o.Request.Wait))
+	}
 	done, err := from.Consume(context.Background(), o.Semaphore, request)
 	if err != nil {
 		o.reportError("failed", err)

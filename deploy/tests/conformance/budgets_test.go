@@ -137,6 +137,25 @@ func consume(t *testing.T, a *actor) {
 	}
 }
 
+func keepRate(t *testing.T, a *actor) {
+	a.connect("anna", startWithBudget(t).url, "")
+	consume := func(r request) *ask {
+		r.Rate = "1000/day"
+		return a.ask(order{Do: "consume", Client: "anna", Semaphore: "login", Request: r})
+	}
+	if e := consume(request{Cost: tokens(500)}).failsAs("bad_request"); !strings.Contains(e.Detail, "cost requests") {
+		t.Errorf("got %+v, want an error with the form that works", e)
+	}
+	// A library that repeated the refused call during its wait would get through, since later attempts are free.
+	keyed := request{Key: "anna", Wait: "20000ms"}
+	for range 5 {
+		consume(keyed).expect("consumed")
+	}
+	if e := consume(keyed).failsAs("no_permit"); !strings.Contains(e.Detail, "idempotency key") {
+		t.Errorf("got %+v, want an error that explains the key", e)
+	}
+}
+
 func backOff(t *testing.T, a *actor) {
 	l := startWithBudget(t).link(0)
 	a.connect("anna", l.url, "")

@@ -118,6 +118,7 @@ var commonScenarios = []scenario{
 	{"fail to settle only after the program's own release", library, settleTooLate},
 	{"ask for a backoff at a plain limit", library, backOffAtAPlainLimit},
 	{"leave out deliberate for a server without that feature", library, backOffAtAnOlderServer},
+	{"cannot lift a rate with a repeated key or an ignored cost", library, keepRate},
 	{"consume, warn once, and settle a lease that was lost", library, consume},
 	{"name a rate", 0, nameRate},
 	{"consume at a rate that they name", library, consumeAtRate},

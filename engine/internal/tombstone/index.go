@@ -18,8 +18,19 @@ type index []*generation
 
 type generation struct {
 	began  time.Duration
-	byHash map[uint64]Tombstone // byHash has a tombstone under the hash of its ID, and under that of its key.
+	byHash map[uint64]entry // byHash has a tombstone under the hash of its ID, and under that of its key.
 }
+
+// An entry is a Tombstone together with what only the index knows. It does not embed the Tombstone, whose padding would
+// make it longer than 8 bytes.
+type entry struct {
+	fingerprint uint32
+	ending      uint8
+	repeats     uint8  // repeats counts the calls of Set.CountRepeat.
+	addedMS     uint16 // addedMS is the milliseconds from the generation's beginning to the entry's, rounded up.
+}
+
+func (e entry) tombstone() Tombstone { return Tombstone{Fingerprint: e.fingerprint, Ending: e.ending} }
 
 // generationAt returns the generation for the next block, whose time is now. That is always the newest generation, even
 // if the clock has gone back. It starts a new one if the newest is too old.
@@ -30,7 +41,7 @@ func (ix *index) generationAt(now time.Duration) *generation {
 			return newest
 		}
 	}
-	g := &generation{began: now, byHash: map[uint64]Tombstone{}}
+	g := &generation{began: now, byHash: map[uint64]entry{}}
 	*ix = append(*ix, g)
 	return g
 }
@@ -40,14 +51,14 @@ func (ix *index) dropBefore(g *generation) {
 	*ix = slices.Delete(*ix, 0, slices.Index(*ix, g))
 }
 
-// find returns the latest tombstone with this hash.
-func (ix *index) find(hash uint64) (Tombstone, bool) {
+// find returns the latest entry with this hash, and its generation. That is nil if there is no such entry.
+func (ix *index) find(hash uint64) (entry, *generation) {
 	for _, g := range slices.Backward(*ix) {
-		if t, ok := g.byHash[hash]; ok {
-			return t, ok
+		if e, ok := g.byHash[hash]; ok {
+			return e, g
 		}
 	}
-	return Tombstone{}, false
+	return entry{}, nil
 }
 
 // hashes counts the entries of all generations.
@@ -59,11 +70,17 @@ func (ix *index) hashes() int {
 	return count
 }
 
-func (g *generation) add(hash uint64, t Tombstone) { g.byHash[hash] = t }
+// add enters the tombstones of a record without its header, which are from the time at.
+func (g *generation) add(at time.Duration, tombstones []byte) {
+	addedMS := uint16(max(0, at-g.began+time.Millisecond-1).Milliseconds())
+	eachTombstone(tombstones, func(hash uint64, t Tombstone) {
+		g.byHash[hash] = entry{fingerprint: t.Fingerprint, ending: t.Ending, addedMS: addedMS}
+	})
+}
 
 // remove deletes a tombstone, unless a later one with another value has replaced it.
 func (g *generation) remove(hash uint64, t Tombstone) {
-	if g.byHash[hash] == t {
+	if g.byHash[hash].tombstone() == t {
 		delete(g.byHash, hash)
 	}
 }

@@ -83,7 +83,20 @@ func Hash(texts ...string) uint64 {
 
 // Find returns the tombstone with this Hash of an ID or a key.
 func (ts *Set) Find(hash uint64) (Tombstone, bool) {
-	return ts.index.find(hash)
+	e, g := ts.index.find(hash)
+	return e.tombstone(), g != nil
+}
+
+// CountRepeat counts a use of the tombstone with this Hash. It returns the count, which stops at 255 and is not stored,
+// and a time by which the tombstone has expired. Both are 0 if there is no such tombstone.
+func (ts *Set) CountRepeat(hash uint64) (repeats uint8, expiredAt time.Duration) {
+	e, g := ts.index.find(hash)
+	if g == nil {
+		return 0, 0
+	}
+	e.repeats = min(e.repeats, math.MaxUint8-1) + 1
+	g.byHash[hash] = e
+	return e.repeats, g.began + time.Duration(e.addedMS)*time.Millisecond + blockSpan + Kept
 }
 
 // Add leaves a tombstone under the Hash of an ID, and that of a key unless it is 0. It counts as memory of user, and
@@ -107,7 +120,7 @@ func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) 
 	last := &ts.blocks[len(ts.blocks)-1]
 	last.expiresAt = now + Kept
 	ts.dirty = true
-	eachTombstone(ts.openRecord[from:], last.generation.add)
+	last.generation.add(now, ts.openRecord[from:])
 	last.charge(ts.memory, user)
 }
 
@@ -200,6 +213,6 @@ func (ts *Set) Load(key, record string, endings int) error {
 	loaded := block{key: key, record: record, expiresAt: ended + Kept, generation: ts.index.generationAt(ended)}
 	ts.blocks = append(ts.blocks, loaded)
 	ts.next = max(ts.next, number+1)
-	eachTombstone(b[headerSize:], loaded.generation.add)
+	loaded.generation.add(ended, b[headerSize:])
 	return nil
 }

@@ -62,7 +62,8 @@ type AcquireRequest struct {
 	Attributes map[string]string `json:"attributes,omitempty"`
 	// What the work takes from each budget, such as `{"tokens":12000}`, or in a form `cost.tokens=12000`. Default: 1 of
 	// each budget. An unknown name is ignored with a warning, but refused if it looks like a typing error for a
-	// cost that the request leaves out.
+	// cost that the request leaves out. Where the request's own `rate` applies, costs that nothing counts are refused
+	// unless `requests` is among them.
 	Cost Costs `json:"cost,omitempty" swaggertype:"object,integer"`
 	// A group name of your choice. The request replaces older waiters that have the same group name, user and
 	// semaphores.

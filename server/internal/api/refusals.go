@@ -30,6 +30,9 @@ func NoPermit(r *engine.Refusal) *Problem {
 		p.Detail = fmt.Sprintf("%d permits of %s are in use, %s", r.InUse, r.Semaphore, waiting)
 	}
 	switch {
+	case r.Obstacle.RepeatedKey:
+		p.Detail = fmt.Sprintf("the key was repeated too often within a minute; try again in about %s; "+
+			"it is an idempotency key, which marks a free retry", timeLeft(r.Obstacle))
 	case r.Paused && r.Disabled < r.Limit: // The engine also reports a pause if all slots are disabled.
 		p.Detail += "; the semaphore is paused"
 	case r.Returning:
@@ -232,6 +235,8 @@ func (p *Problem) secondsToWait() int {
 func withRefusalAdvice(detail string, r *engine.Refusal) string {
 	advice := "; wait longer, or "
 	switch o := r.Obstacle; {
+	case o.RepeatedKey:
+		return detail + "; to limit each user, leave out the key and put the user into the name, as in login/anna"
 	case r.Stay > 0:
 		return fmt.Sprintf("%s; yours stays in the queue with %d ahead: ask again with the same key within %s",
 			detail, r.AheadTotal, parse.FormatDuration(r.Stay))

@@ -1,0 +1,162 @@
+package semaphore
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/definition"
+)
+
+// A rate that a request names counts only the cost "requests". So with the rate 1000/h, a call with the cost tokens=500
+// or a consume of 500 permits would pay 1. This file refuses such a request.
+//
+// But the request may be right. Say the template llm/* has the budget tokens, and a program names the cost tokens=500
+// and a rate of its own. If an operator removes that budget, the program must keep working. So the state remembers
+// what former definitions accepted.
+//
+// Invariant: if a request passes checkAmounts, it still does after any change of an operator's definitions.
+
+// An amount is the name of a cost, or one of these.
+const (
+	permitsAmount = ""
+	anyAmount     = "*"
+)
+
+// checkAmounts refuses a request whose own rate applies at sem, and which names an amount that nothing counts.
+func (s *State) checkAmounts(sem *semaphore, a *Acquire) *Error {
+	if a.Rate == nil || (!sem.definedByCallers() && acceptsAnyAmount(&sem.def)) {
+		return nil
+	}
+	if sem.ignoresAll(a.Cost) {
+		names := slices.Sorted(maps.Keys(a.Cost))
+		if !slices.ContainsFunc(names, func(name string) bool { return s.acceptsAmount(sem, name) }) {
+			advice := ""
+			if sem.hasCallersRate() {
+				advice = sem.declarationAdvice(names, a.Cost)
+			}
+			return invalid("cost", "names %q, but the rate counts only %s; give the amount as the cost %[2]s%s",
+				names[0], rateBudget, advice)
+		}
+	}
+	permits := a.Wants[0].Permits
+	if a.Consume && permits > 1 && !isLimit(a.Limit) && sem.named().Limit == 0 && !s.acceptsAmount(sem, permitsAmount) {
+		return invalid("permits", "are not charged to a rate; leave them out, and give the cost %s=%d", rateBudget, permits)
+	}
+	return nil
+}
+
+// ignoresAll reports whether neither sem nor a request's rate counts any of these costs. It is false if all are 0,
+// since ignoring them lifts no limit. The proxy names such costs by itself, for a call that uses no tokens.
+func (sem *semaphore) ignoresAll(cost map[string]int64) (ignores bool) {
+	for name, amount := range cost {
+		if name == rateBudget || slices.Contains(sem.costs(), name) {
+			return false
+		}
+		ignores = ignores || amount > 0
+	}
+	return ignores
+}
+
+// acceptsAmount reports whether an operator's definition for the name of sem accepts an amount, or may have done so.
+// That includes the templates that another definition hides, and any definition that may have been lost lately.
+func (s *State) acceptsAmount(sem *semaphore, amount string) bool {
+	if !sem.definedByCallers() && accepts(&sem.def, amount) {
+		return true
+	}
+	templateAccepts := func(t *Template) bool { return Matches(t.Pattern, sem.name) && accepts(&t.Definition, amount) }
+	return s.recentLoss() != 0 || s.now < s.formerAmounts.AnyUntil || s.formerAmounts.has(sem.name, amount) ||
+		slices.ContainsFunc(s.templates.list, templateAccepts)
+}
+
+// acceptsAnyAmount reports whether d overrides the rate of a request, or has a policy that may read any amount.
+func acceptsAnyAmount(d *Definition) bool {
+	return !takesRates(d) || d.Policy.Name != "" || d.Shadow.Name != ""
+}
+
+// acceptedAmounts returns the amounts that a request with a rate may name under the operator's definition d.
+func acceptedAmounts(d *Definition) []string {
+	if acceptsAnyAmount(d) {
+		return []string{anyAmount}
+	}
+	amounts := definition.CostsOf(d)
+	if isLimit(d.Limit) || d.MinHold > 0 || d.ShareMax > 0 || len(d.LimitsOrNone().ShareOverrides) > 0 {
+		amounts = append(amounts, permitsAmount)
+	}
+	return amounts
+}
+
+func accepts(d *Definition, amount string) bool {
+	amounts := acceptedAmounts(d)
+	return slices.Contains(amounts, amount) || slices.Contains(amounts, anyAmount)
+}
+
+// formerAmountsMax bounds formerAmounts.List, which is stored as one record.
+const formerAmountsMax = 200
+
+// formerAmounts has the amounts that operators' definitions accepted before they were changed or removed.
+type formerAmounts struct {
+	List []formerAmount `json:"l,omitempty"`
+	// AnyUntil is the end of the hour after a loss of data, if RefillNewNames has cleared the time of that loss.
+	AnyUntil time.Duration `json:"u,omitempty"`
+}
+
+type formerAmount struct {
+	// Pattern is the name of a semaphore, or the pattern of a template.
+	Pattern string `json:"p"`
+	Amount  string `json:"a"`
+}
+
+func (f *formerAmounts) has(name, amount string) bool {
+	return slices.ContainsFunc(f.List, func(former formerAmount) bool {
+		return (former.Amount == amount || former.Amount == anyAmount) && Matches(former.Pattern, name)
+	})
+}
+
+// add enters an amount. If the list is full, it widens the entry with the most similar pattern instead. So api/anna
+// and api/bob become api/*, with any amount.
+func (f *formerAmounts) add(pattern, amount string) {
+	if len(f.List) < formerAmountsMax {
+		f.List = append(f.List, formerAmount{pattern, amount})
+		return
+	}
+	nearest, longest := 0, ""
+	for i, former := range f.List {
+		if prefix := commonPrefix(former.Pattern, pattern); len(prefix) > len(longest) {
+			nearest, longest = i, prefix
+		}
+	}
+	f.List[nearest] = formerAmount{strings.TrimRight(longest, "*") + "*", anyAmount}
+}
+
+func commonPrefix(a, b string) string {
+	for i, r := range a {
+		if !strings.HasPrefix(b[i:], string(r)) {
+			return a[:i]
+		}
+	}
+	return a
+}
+
+// retireAmounts remembers what the operator's definition old accepted for a name or a pattern, and what its
+// replacement does not accept. replacement is nil if old is removed.
+func (s *State) retireAmounts(pattern string, old, replacement *Definition) {
+	for _, amount := range acceptedAmounts(old) {
+		if (replacement == nil || !accepts(replacement, amount)) && !s.formerAmounts.has(pattern, amount) {
+			s.formerAmounts.add(pattern, amount)
+			s.storeFormerAmounts()
+		}
+	}
+}
+
+func (s *State) storeFormerAmounts() {
+	s.changes.set(formerAmountsKey, s.encoder.Encode(&s.formerAmounts))
+}
+
+func (s *State) restoreFormerAmounts(record string) (err error) {
+	if record != "" {
+		s.formerAmounts, err = decode[formerAmounts](record)
+	}
+	return err
+}
