@@ -78,6 +78,18 @@ func (b *bench) besideExpressRateLimit() {
 	})
 }
 
+// failOpenInPython checks that a request in an outage gets no slower with the number of requests that run beside it.
+func (b *bench) failOpenInPython() {
+	clients := b.inCheckout("deploy/clients")
+	output := b.command(clients, "env", "PYTHONPATH=python", ".venv/bin/python", "-B",
+		b.inCheckout("deploy/bench/callers/fail_open.py"), "1000", "8000")
+	var few, many float64
+	_, err := fmt.Sscan(output, &few, &many)
+	b.check(err)
+	b.atMost(2, many/few, "x")
+	b.note = fmt.Sprintf("%.0f and %.0f µs of CPU for each request", few, many)
+}
+
 // installPythonPeers installs the peers into a temporary directory. It returns a function that makes the command line
 // to run a module that can import them, the applications and the checkout's library.
 func (b *bench) installPythonPeers() func(moduleAndArgs ...string) []string {

@@ -16,6 +16,8 @@ START_DELAY = 1.0
 TRY_AGAIN_LATER = 1013
 # With the extension PATHSEND, the web server sends a file after the application has returned.
 PATHSEND = "http.response.pathsend"
+# STARTS are the types of the messages that carry a response's headers.
+STARTS = ("http.response.start", "websocket.accept")
 
 Receive = Callable[[], Awaitable[Any]]
 Send = Callable[[Any], Awaitable[None]]
@@ -111,14 +113,14 @@ class _ASGIResponse(Response):
                 self._delayed += (message,)  # FastAPI ends a stream of events before it raises the route's error.
                 return
             await self.end_delay()
-        elif message["type"] == "http.response.start":
+        elif message["type"] in STARTS:
             headers = list(message.get("headers") or ())
             message = {**message, "headers": headers}
-            if self.refused and message["status"] == 500:
+            if self.refused and message.get("status") == 500:
                 await self.send_refusal((name.decode("latin-1"), value.decode("latin-1")) for name, value in headers)
                 return
-            has_length = b"content-length" in [name.lower() for name, _ in headers]
-            if self._loop and not (has_length or self.encloses_another):  # The inner middleware has delayed it already.
+            is_streamed = "status" in message and b"content-length" not in [name.lower() for name, _ in headers]
+            if is_streamed and self._loop and not self.encloses_another:  # An inner middleware has delayed it already.
                 self.may_settle_late = True
                 self._delayed = (message,)
                 self.delayed_start = self._loop.create_task(self._send_delayed_later())
@@ -126,14 +128,18 @@ class _ASGIResponse(Response):
         await self._pass_on(message)
 
     def _pass_on(self, message: Any) -> Awaitable[None]:
-        if message["type"] in ("http.response.start", "websocket.accept"):
-            headers = list(message.get("headers") or ())
-            headers += _encode(self.begin([name.decode("latin-1") for name, _ in headers]))
-            message = {**message, "headers": headers}
+        """Sends a message. A start must be a copy, whose list of headers may be changed."""
+        # Starlette does not close a body's generator if the caller leaves before the last piece.
+        self.may_settle_late = message.get("more_body", False) or "status" in message
+        if message["type"] in STARTS:
+            self.begin()
+            if self.headers:
+                taken = [name.lower() for name, _ in message["headers"]]
+                for name, value in self.headers.items():
+                    if (encoded := name.lower().encode()) not in taken:
+                        message["headers"].append((encoded, value.encode()))
         elif self.leases:
             self.check_leases()
-        # Starlette does not close a body's generator if the caller leaves before the last piece.
-        self.may_settle_late = message["type"] == "http.response.start" or message.get("more_body", False)
         return self._send(message)
 
     async def end_delay(self) -> None:

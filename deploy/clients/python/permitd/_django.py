@@ -107,8 +107,9 @@ def _complete(request: Any, answer: Any, response: Response) -> Any:
     if response.refused and answer.status_code == 500:  # Django calls process_exception only for a view's errors.
         failure, answer = answer, _answer_to(response.refused, answer.items())
         answer.cookies = failure.cookies
-    for name, value in response.begin(answer.headers):
-        answer[name] = value
+    response.begin()
+    for name, value in response.headers.items():
+        answer.setdefault(name, value)
     if not response.holds_permits():
         response.end()
         return answer

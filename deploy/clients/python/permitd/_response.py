@@ -8,6 +8,7 @@ A refusal is left there too, because many layers between the route and the middl
 """
 
 import contextlib
+import functools
 import json
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 # INTEGER_MAX is the largest integer of a structured field (RFC 9651).
 INTEGER_MAX = 999_999_999_999_999
+# POLICIES_MAX is for how many budgets the text of RateLimit-Policy is cached.
+POLICIES_MAX = 256
 # BODY_HEADERS describe the body of a response, so they go when a refusal replaces that body.
 BODY_HEADERS = ("content-type", "content-length", "content-encoding", "transfer-encoding", "etag")
 
@@ -81,21 +84,28 @@ def response_headers(answer: Mapping[str, Any], retry_after_ms: int | None = Non
 
     retry_after_ms is None unless the request is refused and waiting can help. The headers leave out the budgets that
     only observe, because callers would slow down for a limit that is not enforced."""
-    budgets = enforced_budgets(answer)
-    policies, limits = [], []
-    for name in sorted(budgets):
-        budget, label = budgets[name], name if name.isascii() else quote(name)
-        # The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
-        window = _whole_seconds(budget["window_ms"])
-        quota = min(budget["quota"] * window * 1000 // budget["window_ms"], INTEGER_MAX)
-        policies.append(f'"{label}";q={quota};w={window}')
+    headers: dict[str, str] = {}
+    for name, budget in sorted(enforced_budgets(answer).items()):
+        label, policy = _label_and_policy(name, budget["quota"], budget["window_ms"])
         left = min(max(0, budget["remaining"]), INTEGER_MAX)
         refill = _whole_seconds(budget.get("refill_ms", 0))
-        limits.append(f'"{label}";a={left};r={left}' + (f";w={refill};t={refill}" if refill else ""))
-    headers = {"RateLimit-Policy": ", ".join(policies), "RateLimit": ", ".join(limits)} if budgets else {}
+        limit = f"{label};a={left};r={left};w={refill};t={refill}" if refill else f"{label};a={left};r={left}"
+        if headers:
+            policy = f"{headers['RateLimit-Policy']}, {policy}"
+            limit = f"{headers['RateLimit']}, {limit}"
+        headers = {"RateLimit-Policy": policy, "RateLimit": limit}
     if retry_after_ms is not None:
         headers["Retry-After"] = str(max(1, _whole_seconds(retry_after_ms)))
     return headers
+
+
+@functools.lru_cache(maxsize=POLICIES_MAX)
+def _label_and_policy(name: str, quota: int, window_ms: int) -> tuple[str, str]:
+    """Returns the parts of a budget's headers that are the same for each request."""
+    label = f'"{name if name.isascii() else quote(name)}"'
+    # The header's window has whole seconds, so the quota is scaled to it: 5 in 500 ms becomes 10 in 1 s.
+    window = _whole_seconds(window_ms)
+    return label, f"{label};q={min(quota * window * 1000 // window_ms, INTEGER_MAX)};w={window}"
 
 
 def _whole_seconds(milliseconds: int) -> int:
@@ -124,6 +134,7 @@ class Response:
     may_settle_late = False
 
     def __init__(self) -> None:
+        # The middleware adds these headers, except for those that the application has set itself.
         self.headers: dict[str, str] = {}
         # leases has the leases whose loss cuts the response off.
         self.leases: list[Lease | AsyncLease] = []
@@ -148,16 +159,13 @@ class Response:
         """Whether the caller is known to have disconnected. A limiter asks repeatedly while the request waits."""
         return False
 
-    def begin(self, own_headers: Iterable[str]) -> list[Header]:
-        """Returns the headers to add, given the names of the application's own. Raises if the limit has not held."""
+    def begin(self) -> None:
+        """Notes that the status is about to be sent. Raises if the limit has not held."""
         if self.unawaited:
             raise RuntimeError(UNAWAITED)
-        self.check_leases()
+        if self.leases:
+            self.check_leases()
         self.has_begun = True
-        if not self.headers:
-            return []
-        taken = {name.lower() for name in own_headers}
-        return [(name, value) for name, value in self.headers.items() if name.lower() not in taken]
 
     def check_leases(self) -> None:
         """Raises LostError if a lease was lost, which makes the web server cut the response off."""

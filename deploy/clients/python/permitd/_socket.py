@@ -22,6 +22,8 @@ PLANNED = (1009, 1012, 1013, 4401, 4408, 4429)  # close codes after which the se
 MARKER_REF = "marker"
 MARKER = {"type": "ping", "ref": MARKER_REF}
 _MARKER_TEXT = encode(MARKER)
+# For a short message, json.loads spends as much time on its arguments and on white space as on parsing.
+_parse = json.JSONDecoder().raw_decode
 
 
 class InvalidResponse(RuntimeError):
@@ -29,10 +31,12 @@ class InvalidResponse(RuntimeError):
 
 
 def _decode(line: str) -> dict[str, Any]:
-    with contextlib.suppress(ValueError, RecursionError):
-        message = json.loads(line)
-        if isinstance(message, dict) and "type" in message:
+    try:
+        message, end = _parse(line)
+        if end == len(line) and isinstance(message, dict) and "type" in message:
             return message
+    except (ValueError, RecursionError):
+        pass
     raise InvalidResponse("invalid response from the server: a message is unreadable")
 
 
@@ -92,7 +96,7 @@ class Socket:
             while not self._closed:
                 frame = await ws.recv(decode=True)
                 for line in frame.rstrip().split("\n"):
-                    message = _decode(line)
+                    message = _decode(line.strip())
                     if message["type"] == "welcome":
                         self.features = message.get("features") or []
                     elif message["type"] == "draining":

@@ -55,7 +55,9 @@ class WSGIMiddleware:
                 refusal_body[:] = [text]
                 if not response.has_begun:  # Bottle passes the exception along, and a test client would raise it.
                     args, kwargs = (), {}
-            missing = response.begin(name for name, _ in headers)
+            response.begin()
+            taken = [name.lower() for name, _ in headers] if response.headers else ()
+            missing = [header for header in response.headers.items() if header[0].lower() not in taken]
             return start_response(status, [*headers, *missing], *args, **kwargs)
 
         token = current_response.set(response)
