@@ -316,7 +316,8 @@ final class Channel implements Liveness.Traffic {
 
     /** Returns whether no call, release or exclusive key waits for a server. */
     boolean onlyHolds() {
-        return waiters.isEmpty() && grantsById.values().stream().noneMatch(grant -> grant.isReleasing() || grant.hasExclusiveKey());
+        return waiters.isEmpty()
+                && grantsById.values().stream().noneMatch(grant -> grant.isReleasing() || grant.hasExclusiveKey());
     }
 
     /** Returns how long the most urgent call or lease lets a new server take for its welcome. */
