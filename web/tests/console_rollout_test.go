@@ -183,7 +183,7 @@ func TestAVersionGoesToOneOfTwentyBindingsThenToAllAndIsTakenBack(t *testing.T) 
 	f := serveFleet(t)
 	v := openTab(t, f.url+"/#/policies")
 	f.assertVersion(2, nil)
-	v.waitForElementTexts("[aria-label=Policies] :is(td.at-3, td.calls)", "decides on 20 bindings", "20")
+	v.waitForElementTexts("[aria-label=Policies] :is(td.at-3, td.at-6)", "decides on 20 bindings", "20")
 	v.pictures("twenty-list")
 	v.click("gold")
 
