@@ -53,7 +53,7 @@ func (a *Admission) Lease() *client.Lease {
 }
 
 // Settle notes the real cost of the request. The release refunds or charges the difference to the estimate, which
-// otherwise stands. In an outage, Settle does nothing.
+// otherwise stands. In an outage, and after a [Limiter.Handler] has returned, Settle does nothing.
 //
 // It panics if the program is wrong: after Release, if used is negative, and if the call had neither a Call.Cost nor a
 // concurrency.
@@ -61,10 +61,12 @@ func (a *Admission) Settle(used int64) {
 	switch {
 	case a.permit == nil:
 		panic("limiter: Settle needs a Call with a Cost of at least 1")
-	case a.released.Load():
-		panic("limiter: Settle must come before Release")
 	case used < 0:
 		panic("limiter: Settle needs a cost that is not negative")
+	case a.released.Load() && a.byHandler: // A goroutine that outlives its handler must not crash the process.
+		return
+	case a.released.Load():
+		panic("limiter: Settle must come before Release")
 	}
 	p := a.permit
 	p.mu.Lock()

@@ -121,6 +121,7 @@ func (a *Admission) acquire(request client.Request) error {
 
 // acquireWithAnyLimit asks again with the user's limit if the server keeps that of an earlier deployment.
 func (l *Limiter) acquireWithAnyLimit(ctx context.Context, semaphore string, r client.Request) (*client.Lease, error) {
+	ctx = callopt.ForLimiter(ctx)
 	lease, err := l.client.Acquire(ctx, semaphore, r)
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Is(client.ErrLimitMismatch) && p.Existing > 0 {
 		command := fmt.Sprintf("permitd template put '%s/*' %d", l.name, r.Limit)

@@ -348,6 +348,21 @@ func TestSettlePanicsIfTheProgramIsWrong(t *testing.T) {
 	}
 }
 
+func TestSettleIsHarmlessAfterAHandlerHasReturned(t *testing.T) {
+	t.Parallel()
+	c := permitdtest.Start(t).Client
+	l := newLimiter(t, c, limiter.Options{Rate: "100/24h"})
+	var a *limiter.Admission
+	keep := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { a = limiter.FromContext(r.Context()) })
+	wantStatus(t, l.Handler(anna, keep, limiter.Call{Cost: 5}), http.StatusOK)
+	awaitInUse(t, c, 0)
+
+	if got := panicOf(func() { a.Settle(1) }); got != nil {
+		t.Errorf("got the panic %v, want none", got)
+	}
+	testenv.NoError(t, a.Lease().Backoff(time.Second))
+}
+
 func TestACostThatNoBurstHoldsGives422(t *testing.T) {
 	t.Parallel()
 	for concurrency := range 2 {

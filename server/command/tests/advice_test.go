@@ -208,7 +208,7 @@ var adviceCases = []adviceCase{
 		name:    "a cost that a caller's rate does not count",
 		provoke: "consume db --limit 3 --rate 9/300d --cost tokens=800",
 		says:    "--budget tokens=9000/",
-		changes: "db balance, db budgets, template db",
+		changes: "template db",
 	},
 	{
 		name:    "removing the limit of a semaphore without a budget",

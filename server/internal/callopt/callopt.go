@@ -17,7 +17,17 @@ type (
 	reasonKey   struct{}
 	validateKey struct{}
 	checkKey    struct{}
+	limiterKey  struct{}
 )
+
+// ForLimiter declares that a limiter releases the lease of Acquire, at a time that the program cannot foresee. Settle
+// and Backoff then do not fail after the release.
+func ForLimiter(ctx context.Context) context.Context {
+	return context.WithValue(ctx, limiterKey{}, true)
+}
+
+// IsForLimiter reports whether ctx comes from ForLimiter.
+func IsForLimiter(ctx context.Context) bool { return ctx.Value(limiterKey{}) != nil }
 
 // WithPrivateKey declares that no other call will use the request's idempotency key. Grant tells the server so by
 // sending the key as the ID of its call, and the server then keeps no place in the queue after a refusal.
