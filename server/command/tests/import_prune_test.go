@@ -93,7 +93,7 @@ func TestADryRunTellsWhatTheImportAndTheAuditLogWill(t *testing.T) {
 		"would upload the policy p: version none → " + versionOf(size)[:12],
 		`would declare gpu: backoff_max 0s, disabled_slots ["b"], limit 2, paused, slots ["a","b"]`,
 		"would change llm: backoff_max none → 5m, ",
-		"would change short: ttl 30s → 10s, ttl_max 1h → 10s, declared false → true",
+		"would change short: backoff_max none → 0s, ttl 30s → 10s, ttl_max 1h → 10s, declared false → true",
 		"would declare the template jobs/*: limit 1, ttl 2h, ttl_max 2h",
 	} {
 		if !strings.HasPrefix(lines[i], want) {
