@@ -1,7 +1,12 @@
 """Costs, settling and resets, and requests that meet a limiter twice, where the shared scenarios do not reach."""
 
 import asyncio
+import contextlib
+import os
+import re
+import subprocess
 import time
+from hashlib import sha256
 
 import permitd
 import pytest
@@ -160,3 +165,25 @@ def test_a_reset_under_a_template_fills_only_its_rate_of_requests(permitd_client
     balances = logins.balances("a/b?c")
     assert (balances["hourly"].remaining, balances["tokens"].remaining) == (3, 49)
     assert balances["monthly"].remaining == 99 or time.gmtime().tm_mon != month
+
+
+@pytest.mark.parametrize(("scopes", "remaining"), [("[lease]", 2), ("[lease, read, operate]", 3)])
+def test_a_reset_under_a_template_needs_a_token_that_may_operate(tmp_path, caplog, scopes, remaining):
+    tokens = tmp_path / "tokens.yaml"
+    tokens.write_text(
+        f"- {{name: site, sha256: {sha256(b'site').hexdigest()}, scopes: {scopes}}}\n"
+        f"- {{name: admin, sha256: {sha256(b'admin').hexdigest()}, scopes: [read, operate]}}\n"
+    )
+    command = ["permitd", "serve", "--data", ":memory:", "--listen", "127.0.0.1:0", "--tokens", tokens]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server, contextlib.ExitStack() as stack:
+        stack.callback(server.kill)
+        url = re.search(r"http://[\d.:]+", server.stdout.readline())[0]
+        put = ["permitd", "template", "put", "login/*", "--rate", "3/365d"]
+        subprocess.run(put, env=os.environ | {"PERMITD_URL": url, "PERMITD_TOKEN": "admin"}, check=True)
+        logins = permitd.Limiter(stack.enter_context(permitd.Client(url, token="site")), "login", rate="5/h")
+        logins.admit("anna")
+
+        results = [logins.reset("anna"), logins.reset("anna")]
+
+        assert (results, logins.balances("anna")["requests"].remaining) == ([remaining == 3] * 2, remaining)
+    await_equal(lambda: sum("cannot reset" in text for text in caplog.messages), 3 - remaining)
