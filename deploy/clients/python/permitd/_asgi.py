@@ -1,7 +1,6 @@
 """The middleware for ASGI. It answers Refused, adds the limiters' headers, and holds their permits."""
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
@@ -87,6 +86,8 @@ class _ASGIResponse(Response):
     # delayed_start sends the messages in _delayed once START_DELAY is over.
     delayed_start: asyncio.Task[None] | None = None
     _delayed: tuple[Any, ...] = ()
+    # _read_ahead has the messages that the application has yet to get. Only the last one can be pending.
+    _read_ahead: tuple[asyncio.Future[Any], ...] = ()
     # _has_sent_refusal says that the rest of the application's response is dropped.
     _has_sent_refusal = False
 
@@ -96,14 +97,16 @@ class _ASGIResponse(Response):
         self._receive = receive
         self._send = send
         self._loop = asyncio._get_running_loop()
-        # _read_ahead has the messages that the application has yet to get. Only the last one can be pending.
-        self._read_ahead: deque[asyncio.Future[Any]] = deque()
         self._extensions = scope.get("extensions") or {}
         if PATHSEND in self._extensions:  # The web server may share the original among its requests.
             self._extensions = scope["extensions"] = dict(self._extensions)
 
     async def receive(self) -> Any:
-        return await (self._read_ahead.popleft() if self._read_ahead else self._receive())
+        if not self._read_ahead:
+            return await self._receive()
+        first = self._read_ahead[0]
+        self._read_ahead = self._read_ahead[1:]
+        return await first
 
     async def send(self, message: Any) -> None:
         if self._has_sent_refusal:
@@ -166,7 +169,7 @@ class _ASGIResponse(Response):
             await self._pass_on(message)
 
     async def send_refusal(self, replaced: Iterable[Header] = ()) -> bool:
-        """Answers with the latest refusal, unless there is none or it is too late. Returns whether the caller has one."""
+        """Sends the latest refusal, unless there is none or it is too late. Returns whether the caller has got one."""
         if self._has_sent_refusal or not self.refused:
             return self._has_sent_refusal
         if self._scope["type"] == "websocket":
@@ -198,7 +201,7 @@ class _ASGIResponse(Response):
             if last.result()["type"].endswith(".disconnect"):
                 return True
         if len(self._read_ahead) < READ_AHEAD_MAX:
-            self._read_ahead.append(asyncio.ensure_future(self._receive()))
+            self._read_ahead += (asyncio.ensure_future(self._receive()),)
         return False
 
     def stop_tasks(self) -> None:

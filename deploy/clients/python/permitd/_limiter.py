@@ -3,6 +3,9 @@
 admit checks its arguments in the caller's thread. Everything else runs in the event loop of the client's channel:
 _decide asks for the user's semaphore, and leaves the headers, the permit or the refusal with the current Response.
 A call that finds no server starts an outage. During an outage no request asks, and a probe looks for the server.
+
+Each object that a request keeps while it awaits its answer costs about a microsecond, because it brings Python's next
+full collection closer. So the path of a limiter with only a rate makes no closures, and few containers.
 """
 
 import asyncio
@@ -482,12 +485,11 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
         Under ASGIMiddleware, a request whose caller disconnects leaves the queue."""
         asked, response = self._prepare(user, options)
         response.unawaited += 1
+        return self._admit(asked, response, options)
 
-        async def admit() -> Admission[AsyncLease]:
-            response.unawaited -= 1
-            return await _in_lasting_loop(self._decide(asked, response, options), response)
-
-        return admit()
+    async def _admit(self, asked: Asked | None, response: Response, options: CallOptions) -> Admission[AsyncLease]:
+        response.unawaited -= 1
+        return await _in_lasting_loop(self._decide(asked, response, options), response)
 
     async def balances(self, user: User, *, rate: str | None = None) -> dict[str, Balance]:
         """Is Limiter.balances for asyncio."""

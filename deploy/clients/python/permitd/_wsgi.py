@@ -34,9 +34,9 @@ class WSGIMiddleware:
 
         application = permitd.WSGIMiddleware(application)
 
-    It adds the RateLimit headers, and holds a request's permits until the body has ended. It answers Refused, also if the
-    framework has turned that into a 500. Call admit before the application returns, and not in the body's
-    generator."""
+    It adds the RateLimit headers, and holds a request's permits until the body has ended.
+    It answers Refused, also if the framework has turned that into a 500.
+    Call admit before the application returns, and not in the body's generator."""
 
     def __init__(self, app: Callable[..., Iterable[bytes]]) -> None:
         self.app = app

@@ -78,4 +78,4 @@ def test_without_threads_a_request_under_uwsgi_waits_for_its_release(permitd_cli
 
     Client(permitd.WSGIMiddleware(application)).get("/", buffered=True)
 
-    assert leases[0]._asked.done.is_set()  # The server has confirmed the release.
+    assert not leases[0]._channel._asked  # The channel forgets a lease when the server has confirmed its release.
