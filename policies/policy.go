@@ -81,6 +81,9 @@ type Policy struct {
 	Rev int64 `json:"rev"`
 	// The stored versions. The first is the active one, which applies unless a binding names another.
 	Versions []Version `json:"versions"`
+	// The version to roll back to: the one that was active before, but never one that was rolled back from. It is left
+	// out if the server knows none.
+	RollbackSHA256 string `json:"rollback_sha256,omitempty"`
 	// The semaphores and templates that are bound to the policy.
 	UsedBy []Use `json:"used_by"`
 	// The state of the active version: `ready`, `loading`, `failed`, or `idle` if nobody has needed it yet.

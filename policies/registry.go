@@ -51,6 +51,9 @@ type record struct {
 	Rev int64 `json:"rev"`
 	// Versions has the active version first.
 	Versions []Version `json:"versions"`
+	// Fallbacks has the sums of the versions that were active before, the latest first, without those that a rollback
+	// has left behind. It is empty if a release that does not know it has written the record.
+	Fallbacks []string `json:"fallbacks,omitempty"`
 
 	// builtin is nil if the policy is stored.
 	builtin *Builtin
@@ -91,6 +94,32 @@ func (r *record) withUploadTime(v Version) Version {
 		}
 	}
 	return v
+}
+
+// withVersions returns the record that follows r, which is nil for a new policy.
+//
+// Say a, b and c were uploaded in this order. Activating a and then b leaves the fallback a. A rollback to a leaves
+// none, because only earlier uploads stay. So activating c then leaves the fallback a, and not the faulty b.
+func (r *record) withVersions(versions []Version) *record {
+	next := &record{Versions: versions}
+	if r == nil {
+		return next
+	}
+	for _, sum := range slices.Concat([]string{r.Versions[0].SHA256}, r.Fallbacks) {
+		isEarlierUpload := func(v Version) bool { return v.SHA256 == sum && v.At.Before(versions[0].At) }
+		if slices.ContainsFunc(versions, isEarlierUpload) {
+			next.Fallbacks = append(next.Fallbacks, sum)
+		}
+	}
+	return next
+}
+
+// rollbackSum returns the version to which a rollback should go, or "" if that is not known.
+func (r *record) rollbackSum() string {
+	if len(r.Fallbacks) == 0 {
+		return ""
+	}
+	return r.Fallbacks[0]
 }
 
 // revision returns 0 for a nil record.
@@ -277,6 +306,7 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	}
 	h.finishUpload(ctx, s, records, plan)
 	p.Rev = records[name].Rev
+	p.RollbackSHA256 = records[name].rollbackSum()
 	p.Versions = withoutOutdatedWarnings(records[name].Versions, plan.uses[name])
 	p.Warnings = plan.warnings
 	return p, nil
@@ -377,7 +407,7 @@ func writeVersion(
 		}
 		records = map[string]*record{}
 		for name, versions := range plan.after {
-			records[name] = &record{Versions: versions}
+			records[name] = plan.before[name].withVersions(versions)
 		}
 		return replaceRecords(read, records)
 	})

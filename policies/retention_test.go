@@ -32,7 +32,7 @@ func (h *history) upload(version string, mib int, activate bool) (warned []strin
 		return nil, err
 	}
 	for name, versions := range plan.after {
-		h.records[name] = &record{Versions: versions}
+		h.records[name] = plan.before[name].withVersions(versions)
 	}
 	for _, warning := range plan.warnings {
 		warned = append(warned, strings.Fields(warning)[1])
@@ -210,5 +210,31 @@ func TestAVersionThatMakesRoomIsGoneFromTheStoreAndTheHost(t *testing.T) {
 	_, err := h.Evaluate(t.Context(), "other", Question{Version: old.SHA256})
 	if !errors.Is(err, ErrUnknownVersion) {
 		t.Errorf("asking the deleted version: got %v, want %v", err, ErrUnknownVersion)
+	}
+}
+
+func TestARollbackGoesToTheVersionThatWasActiveBefore(t *testing.T) {
+	t.Parallel()
+	for steps, want := range map[string]string{
+		"a1":                      "",
+		"a1 +a2":                  "",
+		"a1 a2":                   "a1",
+		"a1 a2 a2 +a3 b1":         "a1",
+		"a1 a2 a1":                "",
+		"a1 a2 a1 a3":             "a1",
+		"a1 +a2 a3":               "a1",
+		"a1 a2 a3 a2":             "a1",
+		"a1 a2 a1 a2 a3":          "a2",
+		"a1 a2 a3 a2 a1 a4 a3":    "a1",
+		"a1 a2 a3 a4 a5 a6 a2":    "", // The upload of a6 has deleted a1.
+		"a1:30 a2:30 b1:30 +a3:1": "", // The upload of b1 has deleted a1.
+	} {
+		h := newHistory()
+		if _, err := h.run(t, steps); err != nil {
+			t.Fatal(err)
+		}
+		if got := h.records["a"].rollbackSum(); got != want {
+			t.Errorf("after %s: got %q, want %q", steps, got, want)
+		}
 	}
 }

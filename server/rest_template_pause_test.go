@@ -213,3 +213,22 @@ func TestTheStreamOfEventsHasEveryChangeOfAFreezeOnceAndInOrder(t *testing.T) {
 		assert.Equal(t, "a stream that resumes after d0099", names.FindAllString(resumed, -1), want[100:])
 	})
 }
+
+// Somebody thaws d* and freezes it again for another reason. A thaw that has seen only the first freeze must fail.
+func TestAThawWithAnOldRevisionEndsNoPause(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	s.ExpectStatus(201, "PUT", "/v1/templates/d*", "limit=1")
+	s.ExpectStatus(201, "PUT", db, "limit=3")
+	assert.Contains(t, s.ExpectStatus(200, "POST", freezePath, "reason=release"), `"rev":2`)
+	s.ExpectStatus(200, "POST", thawPath, "", `If-Match: "2"`)
+	s.ExpectStatus(200, "POST", thawPath, "", `If-Match: "2"`) // A retry is safe.
+	s.ExpectStatus(200, "POST", freezePath, "reason=incident")
+
+	s.ExpectStatus(412, "POST", thawPath, "", `If-Match: "2"`)
+	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0")
+
+	s.ExpectStatus(200, "PATCH", "/v1/templates/d*", "paused=false")
+	s.ExpectStatus(412, "POST", thawPath, "", `If-Match: "2"`)
+	s.ExpectStatus(423, "POST", db+"/acquire", "wait=0")
+}

@@ -161,6 +161,7 @@ func TestAPolicyIsLoggedReplayedShadowedAndReplaced(t *testing.T) {
 		return run("", "policy", "log", "p", "--differences").out
 	})
 	run("still pinned to version "+old+": db.", "policy", "put", "p", "--version", version)
+	run(old+"\tprevious", "policy", "versions", "p")
 }
 
 // printedVersion returns the SHA-256 in the output of policy put. Lists show its first 12 digits.

@@ -175,18 +175,21 @@ func (op *Handlers) PauseAll(w http.ResponseWriter, r *http.Request, who *auth.P
 //	@Description	`complete`. It is safe to repeat.
 //	@ID				resume-all
 //	@Tags			semaphores
-//	@Param			pattern	path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			pattern		path	string	true	"The template's pattern, in which `*` matches any text."
+//	@Param			If-Match	header	string	false	"The last `ETag` of the template that you saw. If the revision has changed since, you get 412 `rev_mismatch`."
 //	@Produce		json
 //	@Success		200	{object}	PauseAllResult
 //	@Failure		404	{object}	api.Problem	"unknown_template"
+//	@Failure		412	{object}	api.Problem	"rev_mismatch"
 //	@Security		Bearer
 //	@Router			/v1/templates/{pattern}/resume-all [post]
 func (op *Handlers) ResumeAll(w http.ResponseWriter, r *http.Request, who *auth.Principal) error {
 	pattern, forbidden := patternOf(r, who)
-	if err := cmp.Or(forbidden, httpio.Decode(w, r, &struct{}{})); err != nil {
+	condition, err := op.conditionOf(r, pattern, op.templateRev)
+	if err := cmp.Or(forbidden, err, httpio.Decode(w, r, &struct{}{})); err != nil {
 		return err
 	}
-	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: false}
+	f := &freeze{op: op, request: r, who: who, pattern: pattern, paused: false, condition: condition}
 	return f.serve(w)
 }
 
@@ -206,6 +209,8 @@ type freeze struct {
 	pattern string
 	paused  bool
 	reason  string
+	// condition applies only to the template with the pattern itself.
+	condition engine.Condition
 
 	result            PauseAllResult
 	exceptionsChanged int
@@ -252,7 +257,7 @@ func (f *freeze) apply() error {
 	if f.paused {
 		f.reason = cmp.Or(f.reason, own.Definition.Pause.Reason)
 	}
-	if own.Definition.Paused != f.paused {
+	if own.Definition.Paused != f.paused || f.condition.IfRev > 0 {
 		change, err := f.changeTemplate(&own)
 		if err != nil {
 			return err
@@ -309,8 +314,12 @@ func (f *freeze) changeTemplate(t *semaphore.Template) (*freezeChange, error) {
 		}
 		return pausing(t.Pattern, f.paused, f.reason)(present)
 	}
+	var condition engine.Condition
+	if t.Pattern == f.pattern {
+		condition = f.condition
+	}
 	var change templateChange
-	err := f.op.updateTemplate(&change, t.Pattern, engine.Condition{}, f.who, next)
+	err := f.op.updateTemplate(&change, t.Pattern, condition, f.who, next)
 	if errors.Is(err, semaphore.ErrUnknownTemplate) && t.Pattern != f.pattern {
 		return nil, nil
 	}

@@ -207,7 +207,8 @@ func newPolicyVersions() *cobra.Command {
 		Short: "List the stored versions of a policy, and who uses each",
 		Long: "Lists the stored versions of a policy. " +
 			"VERSION is a prefix of the module's SHA-256, BY is who uploaded it, " +
-			"and USED_BY has the bindings that run it.",
+			"and USED_BY has the bindings that run it. " +
+			"The STATE previous marks the version to roll back to, which was active before.",
 		Example: "  permitd policy versions gold",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -223,8 +224,11 @@ func newPolicyVersions() *cobra.Command {
 				for i, v := range p.Versions {
 					state := "inactive"
 					at := ""
-					if i == 0 {
+					switch v.SHA256 {
+					case p.Versions[0].SHA256:
 						state = "active"
+					case p.RollbackSHA256:
+						state = "previous"
 					}
 					// A built-in policy was never uploaded.
 					if !v.At.IsZero() {
