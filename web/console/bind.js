@@ -1,18 +1,19 @@
-// The dialogs that give a semaphore or a template its policy or its shadow, and the dialog that edits such a binding.
-// Each shows every field that it writes, and fills them only from the chosen semaphore. Each reads the present state
-// first, because a page that is behind would make it write old settings back.
-import {useState} from "preact/hooks"
-import {Configuration, pathOf, short} from "./decisions.js"
+// The dialogs that give a semaphore or a template its policy or its shadow, and those that edit or remove a binding.
+// Each shows every field that it writes, and fills those that were not typed from the chosen semaphore. Each reads the
+// present state first, and saves only if that has not changed since.
+import {useEffect, useState} from "preact/hooks"
+import {readTemplates, save, seenIn} from "./conflicts.js"
+import {Configuration, short} from "./decisions.js"
 import {api, at} from "./live.js"
 import {createThen, Detaches} from "./operate.js"
-import {change, Choice, decidesAlike, isolations, NoChange, onFault, title, versionText} from "./rollout.js"
-import {bindingOf, isList, policyNames, stepFor, stepsOf} from "./steps.js"
-import {ask, Field, html} from "./ui.js"
+import {Choice, decidesAlike, isolations, NoChange, onFault, readOwner, title, versionText} from "./rollout.js"
+import {isList, policyNames, stepFor, stepsOf} from "./steps.js"
+import {ask, askAfter, count, Field, html, warning} from "./ui.js"
 
 /** @typedef {import("./rollout.js").Policy} Policy */
 /** @typedef {import("./rollout.js").User} User */
 /** @typedef {import("./steps.js").Binding} Binding */
-/** @typedef {User & {definition: any, follows?: string}} Target follows names a semaphore's template */
+/** @typedef {User & import("./conflicts.js").Seen} Target */
 /**
  * @typedef {object} Form what one of the dialogs shows
  * @property {string} heading
@@ -20,11 +21,15 @@ import {ask, Field, html} from "./ui.js"
  * @property {"policy" | "shadow"} role the field of the definition that it writes
  * @property {Policy} policy
  * @property {Target[]} targets
- * @property {User} [preselected]
+ * @property {boolean} [hasMore] whether there are more semaphores than targets has
+ * @property {Target} [chosen]
  * @property {string} pin the preselected version, or "" to follow the active version
  * @property {string[]} pins the versions that can be pinned
- * @property {Binding} [editing] the existing binding, if the dialog edits one
+ * @property {boolean} [editing] whether the dialog edits an existing binding
  */
+
+/** listedMax is the most items that the API has on a page. */
+const listedMax = 1000
 
 const roles = {
   policy: {
@@ -38,173 +43,244 @@ const roles = {
 }
 
 /**
- * Lets a version decide. A version that is not active gets pinned.
- * @param {Policy} shownPolicy
- * @param {string} sha256 of the version, or "" for a built-in policy
- * @param {Map<string, any>} semaphores as the page has them
+ * Lets a version decide. A version that is not active gets pinned. sha256 is "" for a built-in policy.
+ * @type {(shownPolicy: Policy, sha256: string) => Promise<void>}
  */
-export async function askToBind(shownPolicy, sha256, semaphores) {
-  const choices = await readChoices(shownPolicy, sha256, semaphores)
+export const askToBind = askAfter(async (shownPolicy, sha256) => {
+  const choices = await readChoices(shownPolicy, sha256)
   const {policy, pin} = choices
   const name = `${policy.name} ${short(sha256)}`
   if (pin) {
-    show({...choices, role: "policy", heading: `Pin ${name}`, verb: "Pin the version", preselected: enforcedOn(policy)})
-    return
+    const chosen = await readEnforcedOn(policy)
+    return dialogOf({...choices, role: "policy", heading: `Pin ${name}`, verb: "Pin the version", chosen})
   }
   // Nothing is preselected, because any guess for a new binding is a risk.
   const verb = policy.builtin ? "Bind the policy" : "Bind the version"
-  show({...choices, role: "policy", heading: `Bind ${name}`, verb})
-}
+  return dialogOf({...choices, role: "policy", heading: `Bind ${name}`, verb})
+})
 
 /** @type {typeof askToBind} runs a version as a shadow */
-export async function askToShadow(shownPolicy, sha256, semaphores) {
-  const choices = await readChoices(shownPolicy, sha256, semaphores)
+export const askToShadow = askAfter(async (shownPolicy, sha256) => {
+  const choices = await readChoices(shownPolicy, sha256)
   const heading = `Run ${shownPolicy.name} ${short(sha256)} as a shadow`
-  show({...choices, role: "shadow", heading, verb: "Run the shadow", preselected: enforcedOn(choices.policy)})
-}
+  const chosen = await readEnforcedOn(choices.policy)
+  return dialogOf({...choices, role: "shadow", heading, verb: "Run the shadow", chosen})
+})
 
 /** @type {(shownPolicy: Policy, user: User) => Promise<void>} */
-export async function askToEditBinding(shownPolicy, user) {
-  const policy = await readPolicy(shownPolicy)
-  const {definition} = await api("GET", pathOf(user))
-  const editing = bindingOf(definition, user) ?? {}
-  const pin = editing.version ?? ""
-  show({
+export const askToEditBinding = askAfter(async (shownPolicy, user) => {
+  const [policy, target] = await Promise.all([readPolicy(shownPolicy), readTarget(user)])
+  return dialogOf({
     heading: `${policy.name} on ${title(user)}`,
     verb: "Save the binding",
     role: user.shadow ? "shadow" : "policy",
     policy,
-    targets: [{...user, definition}],
-    preselected: user,
-    pin,
-    pins: policy.versions.map(v => pin && v.sha256.startsWith(pin) ? pin : v.sha256),
-    editing,
+    targets: [target],
+    chosen: target,
+    pin: "",
+    pins: policy.versions.map(v => v.sha256),
+    editing: true,
   })
-}
+})
 
-/** @type {(policy: Policy) => User | undefined} where a shadow or a pin is usually meant to go */
-const enforcedOn = policy => policy.used_by.find(user => !user.shadow)
+/** @type {(policy: Policy, user: User) => Promise<void>} */
+export const askToUnbind = askAfter(async ({name}, user) => {
+  const owner = await readOwner(user)
+  const role = user.shadow ? "shadow" : "policy"
+  const binding = () => stepsOf(owner.definition[role]).find(step => step.name === name)
+  const isStep = () => isList(owner.definition[role])
+  const checkBound = () => {
+    if (!binding()) throw new Error(`${name} is no longer the ${role} of ${title(user)}. Nothing was changed.`)
+  }
+  checkBound()
+  return {
+    title: `Unbind ${name} from ${title(user)}?`,
+    verb: user.shadow ? "Remove the shadow" : "Unbind the policy",
+    danger: !user.shadow,
+    body: () => html`<p>${user.shadow ? "New requests are no longer compared."
+      : isStep() ? "The other policies of its list go on deciding." : "New requests weigh what they ask for."}
+      ${" "}The configuration and the settings of this binding are deleted.</p>
+      ${binding()?.config && html`<p class="mono output">${binding()?.config}</p>`}`,
+    run: () => {
+      checkBound()
+      return save(owner, "PATCH", {[role]: isStep() ? {name, step: "remove"} : null})
+    },
+  }
+})
+
+/** @type {(seen: import("./conflicts.js").Seen) => Target} */
+const targetOf = seen => ({...seen, semaphore: seen.name, template: seen.list === "templates"})
+
+/** @type {(semaphore: any) => Target} */
+const semaphoreTarget = semaphore => targetOf(seenIn("semaphores", semaphore))
+
+/** @type {(user: User) => Promise<Target>} */
+const readTarget = user => readOwner(user).then(targetOf)
+
+/** @type {(policy: Policy) => Promise<Target | undefined>} where a shadow or a pin is usually meant to go */
+async function readEnforcedOn(policy) {
+  const user = policy.used_by.find(user => !user.shadow)
+  return user && readTarget(user)
+}
 
 /** @type {(shownPolicy: Policy) => Promise<Policy>} */
-const readPolicy = shownPolicy => api("GET", at("policies", shownPolicy.name)).catch(() => shownPolicy)
+const readPolicy = shownPolicy => api("GET", at("policies", shownPolicy.name))
 
 /**
- * Returns what a new binding can choose from. It ignores failed reads, because saving will say what is wrong.
+ * Returns what a new binding can choose from.
  * @param {Policy} shownPolicy
  * @param {string} sha256
- * @param {Map<string, any>} shownSemaphores
  */
-async function readChoices(shownPolicy, sha256, shownSemaphores) {
-  /** @type {(list: string, fallback: any[]) => Promise<any[]>} */
-  const readList = (list, fallback) => api("GET", `${list}?count=1000`).then(page => page.items, () => fallback)
-  const policy = await readPolicy(shownPolicy)
-  const templates = await readList("templates", [])
-  const semaphores = await readList("semaphores", [...shownSemaphores.values()])
-  const targets = [
-    ...templates.map(({pattern, definition}) => ({semaphore: pattern, template: true, definition})),
-    ...semaphores.map(({name, definition, status}) => ({semaphore: name, follows: status.template, definition})),
-  ]
+async function readChoices(shownPolicy, sha256) {
+  const [policy, templates, semaphores] =
+    await Promise.all([readPolicy(shownPolicy), readTemplates(), api("GET", `semaphores?count=${listedMax}`)])
+  const targets = [...templates.map(targetOf), ...semaphores.items.map(semaphoreTarget)]
   const active = policy.versions[0].sha256
-  return {policy, targets, pin: sha256 === active ? "" : sha256, pins: [sha256 || active]}
+  const pin = sha256 === active ? "" : sha256
+  return {policy, targets, hasMore: Boolean(semaphores.next), pin, pins: [sha256 || active]}
 }
 
-/** @param {Form} form */
-function show(form) {
-  if (form.targets.length === 0) {
-    offerFirstSemaphore(form)
-    return
-  }
-  ask({
+/** @type {(form: Form) => object} */
+function dialogOf(form) {
+  if (form.targets.length === 0) return offerFirstSemaphore(form)
+  return {
     title: form.heading,
     verb: form.verb,
-    body: html`<${Body} form=${form} />`,
+    body: (/** @type {object} */ props) => html`<${Body} form=${form} ...${props} />`,
     run: (/** @type {Record<string, string>} */ fields) => saveBinding(form, fields),
-  })
+  }
 }
 
 /** @param {Form} form which is shown once the semaphore exists */
-function offerFirstSemaphore(form) {
-  ask({
-    title: form.heading,
-    body: html`<p>There is no semaphore yet that could have a policy. Make one, and then continue here.</p>`,
-    verb: "New semaphore…",
-    run: () => createThen(({name, definition}) => {
-      const target = {semaphore: name, definition}
-      show({...form, targets: [target], preselected: target})
-    }),
-  })
-}
-
-/** @type {(form: Form, text: string) => Target | undefined} */
-const findTarget = (form, text) => form.targets.find(target => title(target) === text)
+const offerFirstSemaphore = form => ({
+  title: form.heading,
+  body: html`<p>There is no semaphore yet that could have a policy. Make one, and then continue here.</p>`,
+  verb: "New semaphore…",
+  run: () => createThen(made => {
+    const chosen = semaphoreTarget(made)
+    ask(dialogOf({...form, targets: [chosen], chosen}))
+  }),
+})
 
 /** @type {(form: Form, fields: Record<string, string>) => Promise<any>} */
-function saveBinding(form, {target: chosen, version = "", timeout, step, ...settings}) {
-  const target = /** @type {Target} */ (findTarget(form, chosen))
-  const defaultStep = isList(target.definition[form.role]) ? "same" : undefined
-  const binding = {name: form.policy.name, version, timeout: timeout || null, ...settings, step: step || defaultStep}
-  return change(target, {[form.role]: binding})
+function saveBinding({chosen, role, policy}, {version = "", config, on_fault, timeout, isolation, step}) {
+  const target = /** @type {Target} */ (chosen)
+  const binding = {name: policy.name, version, config, on_fault, timeout: timeout || null, isolation}
+  const defaultStep = isList(target.definition[role]) ? "same" : undefined
+  return save(target, "PATCH", {[role]: {...binding, step: step || defaultStep}})
 }
 
-/** @param {{form: Form}} props */
+/**
+ * Keeps what was typed while the chosen target changes, or a conflict brings its present settings.
+ * @param {{form: Form}} props
+ */
 function Body({form}) {
-  const [target, setTarget] = useState(form.preselected && findTarget(form, title(form.preselected)))
-  const chosen = target ? title(target) : ""
-  const choose = (/** @type {any} */ event) => setTarget(findTarget(form, event.target.value))
+  const [target, setTarget] = useState(form.chosen)
+  const [typed, setTyped] = useState(/** @type {Binding} */ ({}))
+  const choose = (/** @type {Target} */ chosen) => setTarget(form.chosen = chosen)
   return html`
     <p>${roles[form.role].effect}</p>
-    <label class="field"><span>Semaphore</span>
-      <select name="target" required value=${chosen} onChange=${choose}>
-        ${!form.editing && html`<option value="" disabled>Choose a semaphore or a template</option>`}
-        ${form.targets.map(title).map(text => html`<option value=${text}>${text}</option>`)}</select></label>
-    ${target && html`<${Settings} key=${chosen} form=${form} target=${target} />`}`
+    <${Picker} form=${form} chosen=${target} onChoice=${choose} />
+    ${target && html`<${Settings} key=${[title(target), policyNames(target.definition.policy)].join("\n")}
+      form=${form} target=${target} typed=${typed}
+      onType=${(/** @type {Binding} */ fields) => setTyped(before => ({...before, ...fields}))} />`}`
 }
 
-/** @param {{form: Form, target: Target}} props */
-function Settings({form: {policy, role, pin, pins, editing}, target}) {
+/**
+ * Offers the targets. If one page does not have them all, it also lets the server search.
+ * @param {{form: Form, chosen?: Target, onChoice: (target: Target | undefined) => void}} props
+ */
+function Picker({form, chosen, onChoice}) {
+  const firstPage = {targets: form.targets, note: "There are too many semaphores to list them all."}
+  const [wanted, setWanted] = useState("")
+  const [found, setFound] = useState(firstPage)
+  useEffect(() => {
+    if (!wanted) return setFound(firstPage)
+    let isLatest = true
+    search(form, wanted).then(result => isLatest && setFound(result))
+    return () => isLatest = false
+  }, [wanted])
+  const byTitle = new Map([...found.targets, ...chosen ? [chosen] : []].map(target => [title(target), target]))
+  return html`
+    ${form.hasMore && html`<${Field} type="search" label="Find a semaphore" hint=${found.note}
+      onInput=${(/** @type {any} */ event) => setWanted(event.target.value)}
+      onKeyDown=${(/** @type {KeyboardEvent} */ event) => event.key === "Enter" && event.preventDefault()} />`}
+    <label class="field"><span>Semaphore</span>
+      <select name="target" required value=${chosen ? title(chosen) : ""}
+        onChange=${(/** @type {any} */ event) => onChoice(byTitle.get(event.target.value))}>
+        ${!form.editing && html`<option value="" disabled>Choose a semaphore or a template</option>`}
+        ${[...byTitle.keys()].map(text => html`<option key=${text} value=${text}>${text}</option>`)}</select></label>`
+}
+
+/** @type {(form: Form, text: string) => Promise<{targets: Target[], note: string}>} */
+async function search(form, text) {
+  const templates = form.targets.filter(t => t.template && t.name.toLowerCase().includes(text.toLowerCase()))
+  try {
+    const {items, found} = await api("GET", `overview?count=${listedMax}&search=${encodeURIComponent(text)}`)
+    const rest = found > items.length ? `, but only ${count(items.length)} are listed. Type more of the name` : ""
+    return {targets: [...templates, ...items.map(semaphoreTarget)], note: `${count(found)} found${rest}.`}
+  } catch (error) {
+    return {targets: templates, note: /** @type {Error} */ (error).message}
+  }
+}
+
+/**
+ * typed has the fields that the person has changed, and as typedOver the stored configuration that they saw then.
+ * @param {{form: Form, target: Target, typed: Binding, onType: (fields: Binding) => void}} props
+ */
+function Settings({form, target, typed, onType}) {
+  const {policy, role, editing} = form
   const {definition} = target
-  const [addsStep, setAddsStep] = useState(false)
-  const [typed, setTyped] = useState(/** @type {Binding | undefined} */ (undefined))
 
   // The configuration comes only from a binding of this policy. The other settings come from the replaced binding.
-  const present = editing ?? stepFor(definition[role], policy.name)
-  const replaced = addsStep ? undefined : present
+  const present = stepFor(definition[role], policy.name)
+  const replaced = typed.step && present?.name !== policy.name ? undefined : present
   const own = [present, ...stepsOf(definition.policy), definition.shadow].find(binding => binding?.name === policy.name)
   const config = (own ?? policy.builtin)?.config
   const {on_fault, timeout, isolation} = replaced ?? own ?? {}
+  const isEdit = editing && present?.name === policy.name
+  const pin = isEdit ? own.version ?? "" : form.pin
 
-  const next = typed ?? {version: pin, config, on_fault, timeout, isolation}
+  const next = {version: pin, config, on_fault, timeout, isolation, ...typed}
   const changesNothing = decidesAlike(policy, stepFor(definition.policy, policy.name), next)
-  const versions = Object.fromEntries(["", ...pins].map(version => [version, versionText(version)]))
+  const hidesConfig = own?.config && ![typed.typedOver, next.config].includes(own.config)
+  const pins = form.pins.map(version => pin && version.startsWith(pin) ? pin : version)
+  const versions = Object.fromEntries(["", ...pins, pin].map(version => [version, versionText(version)]))
+  const type = (/** @type {any} */ {target: {name, value}}) =>
+    onType({[name]: value, ...name === "config" && !("config" in typed) && {typedOver: config}})
   return html`
-    ${role === "policy" && html`<${Place} name=${policy.name} bound=${definition.policy} onChoice=${setAddsStep} />`}
-    <div onInput=${(/** @type {any} */ event) => setTyped(Object.fromEntries(new FormData(event.target.form)))}>
-      <${Configuration} value=${config} />
-      <div class="fields" key=${[on_fault, timeout, isolation].join()}>
-        ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${pin} options=${versions} />`}
-        <${Choice} name="on_fault" label=${roles[role].faultLabel} value=${on_fault} options=${onFault} />
-        <${Field} name="timeout" label="Timeout" placeholder="50ms" defaultValue=${timeout} />
-        <${Choice} name="isolation" label="Isolation" value=${isolation} options=${isolations} />
+    ${role === "policy" && html`<${Place} name=${policy.name} bound=${definition.policy} step=${typed.step}
+      onChoice=${(/** @type {string} */ step) => onType({step})} />`}
+    <div onInput=${type}>
+      <${Configuration} value=${next.config} />
+      ${hidesConfig && html`<p>Your text replaces what ${title(target)} has now:</p>
+        <p class="mono output">${own.config}</p>`}
+      <div class="fields" key=${[pin, on_fault, timeout, isolation].join()}>
+        ${!policy.builtin && html`<${Choice} name="version" label="Version" value=${next.version} options=${versions} />`}
+        <${Choice} name="on_fault" label=${roles[role].faultLabel} value=${next.on_fault} options=${onFault} />
+        <${Field} name="timeout" label="Timeout" placeholder="50ms" defaultValue=${next.timeout} />
+        <${Choice} name="isolation" label="Isolation" value=${next.isolation} options=${isolations} />
       </div></div>
-    ${replaced && !editing && html`<p>
+    ${editing && !isEdit && warning(`${policy.name} is no longer the ${role} of ${title(target)}. Saving binds it again.`)}
+    ${replaced && !isEdit && html`<p>
       This replaces the ${isList(definition[role]) ? "step" : role} ${replaced.name} of ${title(target)}.</p>`}
     <div aria-live="polite">${changesNothing && html`<${NoChange}>
       The same version already decides on ${title(target)}, with the same settings.
       Choose another version, or change a setting.<//>`}</div>
-    <${Detaches} template=${target.follows} />`
+    <${Detaches} template=${target.status?.template} />`
 }
 
 /**
  * Asks where the policy name goes, if the semaphore has only other policies.
- * @param {{name: string, bound?: Binding, onChoice: (addsStep: boolean) => void}} props
+ * @param {{name: string, bound?: Binding, step?: string, onChoice: (step: string) => void}} props
  */
-function Place({name, bound, onChoice}) {
+function Place({name, bound, step, onChoice}) {
   if (!bound || stepsOf(bound).some(step => step.name === name)) return null
   const names = policyNames(bound)
   const additions = {last: `Add this one after ${names}`, first: `Add this one before ${names}`}
   const choice = isList(bound)
     ? {label: "Its place in the list", options: additions}
     : {label: "It has a policy already", options: {"": `Replace ${names}`, ...additions}}
-  return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value !== "")}>
-    <${Choice} name="step" ...${choice} /></div>`
+  return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
+    <${Choice} name="step" value=${step} ...${choice} /></div>`
 }

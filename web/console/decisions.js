@@ -154,5 +154,5 @@ export function Decisions({policy, versions}) {
   }, [logged])
   const start = logged ?? {attributes: policy.builtin?.attributes, config: policy.builtin?.config, ...bound}
   return html`<${Log} name=${policy.name} onTry=${setLogged} />
-    <section id="trial"><${Trial} key=${JSON.stringify(start)} policy=${policy} versions=${versions} start=${start} /></section>`
+    <section id="trial"><${Trial} key=${JSON.stringify(logged)} policy=${policy} versions=${versions} start=${start} /></section>`
 }

@@ -1,8 +1,9 @@
 // What a click on a row shows: why a request waits, and all that is known of a lease. Also the waiters that a search finds.
 import {useState} from "preact/hooks"
+import {read, save} from "./conflicts.js"
 import {api, at, heldSince, may, useAnswer} from "./live.js"
 import {toSemaphore} from "./route.js"
-import {ask, count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
+import {ask, askAfter, count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
 
 /**
  * Opens is the name in a row, which makes all of the row a button.
@@ -37,31 +38,38 @@ function Explanation({waiter, name}) {
 /** @type {(action: any, fields: object) => Promise<unknown>} */
 const revoke = (action, fields) => api("POST", at("semaphores", action.semaphore, `/leases/${action.id}/revoke`), fields)
 
-/** @type {Record<string, {verb: string, needsReason?: boolean, run: typeof revoke}>} what the commands of an explanation do, by kind */
+/** @type {Record<string, {verb: string, needsReason?: boolean, patch?: object, run?: typeof revoke}>} what the commands of an explanation do, by kind */
 const actions = {
   revoke_lease: {verb: "Revoke", needsReason: true, run: revoke},
   revoke_waiter: {verb: "Remove", needsReason: true, run: revoke},
-  resume: {verb: "Resume", run: ({semaphore}) => api("PATCH", at("semaphores", semaphore), {paused: false})},
+  resume: {verb: "Resume", patch: {paused: false}},
   refill: {verb: "Refill", run: ({semaphore, budget, share, common}) => api("POST", at("semaphores", semaphore, "/refill"), {budget, share, common})},
-  enable_slots: {verb: "Enable", run: ({semaphore}) => api("PATCH", at("semaphores", semaphore), {disabled_slots: []})},
+  enable_slots: {verb: "Enable", patch: {disabled_slots: []}},
   resume_nodes: {verb: "Resume", needsReason: true, run: (_, fields) => api("POST", "nodes/resume", fields)},
 }
 
 /**
  * confirmAction asks before it does what a command would. Then it goes back, since it may take several commands.
- * @param {any} action
- * @param {() => void} back
+ * @type {(action: any, back: () => void) => Promise<void>}
  */
-function confirmAction(action, back) {
-  const {verb, needsReason, run} = actions[action.kind]
-  ask({
+const confirmAction = askAfter(async (action, back) => {
+  const {verb, needsReason, patch, run} = actions[action.kind]
+  const seen = patch && await read("semaphores", action.semaphore)
+  return {
     title: "Run this command?",
     body: html`<div class="why"><p>${action.text}:</p><code>${action.command}</code></div>
+      ${seen && html`<${Pairs} of=${{
+        "Paused by": [seen.status.pause?.by, seen.status.pause?.reason].filter(Boolean).join(": "),
+        "Disabled slots": seen.definition.disabled_slots?.join(", "),
+      }} />`}
       ${needsReason && html`<${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`}`,
     verb,
-    run: (/** @type {object} */ fields) => run(action, fields).then(back),
-  })
-}
+    run: async (/** @type {object} */ fields) => {
+      await (seen ? save(seen, "PATCH", patch) : run?.(action, fields))
+      back()
+    },
+  }
+})
 
 /**
  * FoundWaiters lists the longest waits that have a text in their holder, or as their id or semaphore.

@@ -1,4 +1,5 @@
 // A freeze pauses all names of a template's pattern, as `permitd pause --all` does. A thaw resumes them.
+import {save, seenIn} from "./conflicts.js"
 import {api, at} from "./live.js"
 import {ask, Field, html, Name, warning} from "./ui.js"
 
@@ -30,7 +31,9 @@ const listEndedPauses = changes => changes.length > 0 && html`<p>These other pau
     ${ended.by && `, paused by ${ended.by}`}${ended.reason && `: ${ended.reason}`}</li>`)}</ul>`
 
 /** @param {Template} template */
-export function thaw({pattern, pause}) {
+export function thaw(template) {
+  const {pattern, pause} = template
+  const seen = seenIn("templates", template)
   /** @type {Change[]} Each answer lists only its own changes, so this collects those of all tries. */
   const changes = []
   ask({
@@ -39,7 +42,8 @@ export function thaw({pattern, pause}) {
       ${" "}It also ends the pauses that your colleagues have set there.</p>`,
     verb: "Resume all names",
     run: async () => {
-      const {changed, failure, warnings} = await api("POST", at("templates", pattern, "/resume-all"))
+      const {rev, changed, failure, warnings} = await save(seen, "POST", undefined, {below: "/resume-all"})
+      seen.rev = rev // Another try must not conflict with this one.
       changes.push(...changed)
       if (failure) throw stoppedHalfway(failure)
       const others = changes.filter(({ended}) => ended?.by !== pause?.by || ended?.reason !== pause?.reason)

@@ -1,28 +1,14 @@
 // What operators do to semaphores and leases. Each dialog says what will happen, in the words of who it happens to.
 import {useState} from "preact/hooks"
+import {rebase, save, seenIn} from "./conflicts.js"
 import {api, at, heldSince, now} from "./live.js"
 import {isRateLimit} from "./rates.js"
-import {link, toSemaphore} from "./route.js"
+import {askToRemove, askToRemoveTemplate} from "./removal.js"
+import {toSemaphore} from "./route.js"
 import {amount, integer, isListed, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
-import {ask, count, Field, html, Name, plural, span, Until} from "./ui.js"
+import {ask, count, Field, html, Name, plural, span, Until, warning} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
-
-/**
- * save changes a semaphore or template only if it still has the revision rev. Without rev, it only creates.
- * @param {{list?: string, name: string, rev?: number, below?: string}} target below is the end of the path, such as /undeclare
- * @param {string} method
- * @param {object} body
- */
-export function save({list = "semaphores", name, rev, below}, method, body) {
-  const condition = rev ? {"If-Match": `"${rev}"`} : {"If-None-Match": "*"}
-  // With Permitd-Check, the server refuses a quota whose counts seems to be missing.
-  return api(method, at(list, name, below), body, {...condition, "Permitd-Check": "costs"}).catch(error => {
-    if (error.kind !== "rev_mismatch") throw error
-    throw new Error(rev ? `Somebody has changed or deleted ${name} meanwhile. Cancel, and start again.`
-      : `${name} exists already. Choose another name, or cancel and edit it.`)
-  })
-}
 
 /**
  * Holds says who has a lease, with all its semaphores: ending it takes the permits of each.
@@ -72,12 +58,17 @@ export const Detaches = ({template}) => template && html`<p>A change declares th
  * @param {any} semaphore
  * @param {string} slot
  */
-export function toggleSlot({name, rev, definition: {disabled_slots: disabled = []}, status}, slot) {
-  const [verb, outcome, next] = disabled.includes(slot) ? ["Enable", "It can be granted again at once.", disabled.filter(other => other !== slot)]
-    : ["Disable", "It is not granted again. A holder keeps it until the lease ends.", [...disabled, slot]]
+export function toggleSlot(semaphore, slot) {
+  const seen = seenIn("semaphores", semaphore)
+  const enables = seen.definition.disabled_slots?.includes(slot)
+  const [verb, outcome] = enables ? ["Enable", "It can be granted again at once."]
+    : ["Disable", "It is not granted again. A holder keeps it until the lease ends."]
   ask({
-    title: `${verb} ${slot}?`, body: html`<p>${outcome}</p><${Detaches} template=${status.template} />`, verb: `${verb} the slot`,
-    run: () => save({name, rev}, "PATCH", {disabled_slots: next}),
+    title: `${verb} ${slot}?`, body: html`<p>${outcome}</p><${Detaches} template=${seen.status.template} />`, verb: `${verb} the slot`,
+    run: () => {
+      const others = seen.definition.disabled_slots?.filter(other => other !== slot) ?? []
+      return save(seen, "PATCH", {disabled_slots: enables ? others : [...others, slot]})
+    },
   })
 }
 
@@ -139,13 +130,17 @@ export const breakLease = (lease, name, typedReason = "") => ask({
   run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`),
 })
 
-export function pause({name, definition: {paused}, status: {waiting}}) {
+export function pause(semaphore) {
+  const {name, definition: {paused}, status: {waiting}} = semaphore
+  const seen = seenIn("semaphores", semaphore)
   const after = paused ? `${plural(waiting, "request waits", "requests wait")}; they are served in their order.`
     : "Nothing more is granted. Those who hold permits keep them, and the queue stays as it is."
   const verb = paused ? "Resume grants" : "Pause grants"
   const body = html`<p>${after}</p>
     ${!paused && html`<${Field} name="pause_reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200" />`}`
-  ask({title: `${verb} of ${name}?`, body, verb, run: fields => api("PATCH", path(name), {paused: !paused, pause_reason: fields.pause_reason || undefined})})
+  const run = fields => paused ? save(seen, "PATCH", {paused: false})
+    : api("PATCH", path(name), {paused: true, pause_reason: fields.pause_reason || undefined})
+  ask({title: `${verb} of ${name}?`, body, verb, run})
 }
 
 const Limit = props => html`<${Field} name="limit" label="Limit" type="number" min="1" max="1000000" required ...${props} />`
@@ -153,8 +148,10 @@ const Limit = props => html`<${Field} name="limit" label="Limit" type="number" m
 /** @type {(definition: any) => number | ""} */
 const shownLimit = definition => isRateLimit(definition) ? "" : definition.limit
 
-export function resize({name, definition, status: {in_use, cooling, waiting, template}}) {
+export function resize(semaphore) {
+  const seen = seenIn("semaphores", semaphore)
   const outcome = limit => {
+    const {definition, status: {in_use, cooling, waiting}} = seen
     const over = in_use + cooling - limit
     const more = limit - definition.limit
     if (isRateLimit(definition)) return "This adds a limit on the permits held at once, and leaves the rate. To change the rate, use “Edit…”."
@@ -164,11 +161,11 @@ export function resize({name, definition, status: {in_use, cooling, waiting, tem
     return more > 0 && waiting ? `${plural(more, "permit")} more for those who wait, at once.` : `${count(-over)} of ${count(limit)} will be free.`
   }
   const Body = () => {
-    const [limit, setLimit] = useState(shownLimit(definition))
+    const [limit, setLimit] = useState(shownLimit(seen.definition))
     return html`<${Limit} value=${limit} onInput=${e => setLimit(e.target.valueAsNumber || "")} /><p aria-live="polite">${outcome(limit)}</p>
-      <${Detaches} template=${template} />`
+      <${Detaches} template=${seen.status.template} />`
   }
-  ask({title: `Resize ${name}`, body: Body, verb: "Resize it", run: ({limit}) => api("PATCH", path(name), {limit: Number(limit)})})
+  ask({title: `Resize ${seen.name}`, body: Body, verb: "Resize it", run: ({limit}) => save(seen, "PATCH", {limit: Number(limit)})})
 }
 
 /** Each setting has its name, a label and a hint. Quotas also name the field of the definition that they belong to. */
@@ -217,7 +214,26 @@ const formats = {
 /** @type {(of: any, name: string) => string} */
 const textOf = (of, name) => of?.[name] === undefined ? "" : (formats[name]?.write ?? String)(of[name])
 
+/**
+ * lostBudgets warns of each tenant that a form takes a budget from, although "*" has it. A tenant with lines of its own inherits nothing.
+ * @param {HTMLFormElement} form
+ * @param {Record<string, object>} before the tenants' budgets that the form showed at first
+ * @returns {string[]}
+ */
+function lostBudgets(form, before = {}) {
+  let shares
+  try {
+    shares = readBudgets(Object.fromEntries(new FormData(form))).share_budgets
+  } catch {
+    return [] // Saving reports a line that cannot be read.
+  }
+  return Object.entries(before).flatMap(([tenant, had]) => Object.keys(had)
+    .filter(name => shares[tenant] && !shares[tenant][name] && shares["*"]?.[name])
+    .map(name => `The budget ${name} will no longer limit ${tenant}. A tenant follows * again only if you remove all its lines.`))
+}
+
 function Settings({of}) {
+  const [lost, setLost] = useState([])
   const budgets = writeBudgets(of ?? {})
   const text = name => budgets[name] ?? textOf(of, name)
   const isSet = ([name]) => text(name) !== "" && text(name) !== defaults[name]
@@ -225,11 +241,13 @@ function Settings({of}) {
   const fields = settings => html`<div class="fields">${settings.map(([name, label, hint, code = name]) => html`
     <${Field} ...${{name, hint}} label=${html`${label} <code>${code}</code>`} lines=${name in budgets}
       defaultValue=${text(name)} />`)}</div>`
-  return html`<div class="settings">${fields(generalSettings)}
+  const check = event => event.target.name in budgets && setLost(lostBudgets(event.target.form, of?.share_budgets))
+  return html`<div class="settings" onInput=${check}>${fields(generalSettings)}
     <${Field} name="observe_only" type="checkbox" label=${html`Only observe <code>observe_only</code>`}
       hint="Grant what the limits would hold back, and count it" defaultChecked=${of?.observe_only} />
     ${Object.entries(settingGroups).map(([group, settings]) => html`
-      <details open=${isInUse(group)}><summary>${group}</summary>${fields(settings)}</details>`)}</div>`
+      <details open=${isInUse(group)}><summary>${group}</summary>${fields(settings)}
+        ${group === "Tenants" && html`<div aria-live="polite">${lost.map(warning)}</div>`}</details>`)}</div>`
 }
 
 /** @type {(fields: Record<string, string>, before?: any) => [string, string][]} the fields that somebody has edited */
@@ -268,8 +286,9 @@ function definition(fields, before) {
 }
 
 // saveEdit sends nothing for an untouched form, since even an equal definition takes a semaphore out of its template.
-const saveEdit = (target, fields, before) =>
-  editedFields(fields, before).length > 0 && save(target, "PUT", definition(fields, before))
+// After a conflict, seen has a later definition than the one that the form has shown.
+const saveEdit = (seen, fields, shown) =>
+  editedFields(fields, shown).length > 0 && save(seen, "PUT", rebase(shown, definition(fields, shown), seen.definition))
 
 /**
  * TakesFromCallers warns that an edit declares a semaphore which neither an operator nor a template defines.
@@ -286,43 +305,32 @@ const KeepsNamed = ({of: {named}}) => named && html`
   <p>What requests have named is no part of these settings. It still applies, unless you set ${
     [named.limit && "a limit", named.rate && "a rate"].filter(Boolean).join(" or ")}.</p>`
 
-export const edit = s => ask({
-  title: `Edit ${s.name}`,
-  body: html`<${TakesFromCallers} of=${s} /><${Detaches} template=${s.status.template} /><${KeepsNamed} of=${s.status} />
-    <${Settings} of=${s.definition} />
-    <button type="button" class="link bad" onClick=${() => remove(s)}>Delete this semaphore…</button>`,
-  verb: "Save the settings",
-  run: fields => saveEdit(s, fields, s.definition),
-})
+export function edit(s) {
+  const seen = seenIn("semaphores", s)
+  ask({
+    title: `Edit ${s.name}`,
+    body: html`<${TakesFromCallers} of=${s} /><${Detaches} template=${s.status.template} /><${KeepsNamed} of=${s.status} />
+      <${Settings} of=${s.definition} />
+      <button type="button" class="link bad" onClick=${() => askToRemove(seen)}>Delete this semaphore…</button>`,
+    verb: "Save the settings",
+    run: fields => saveEdit(seen, fields, s.definition),
+  })
+}
 
 /** @type {(semaphore: any) => boolean} leaves out the semaphores that are plainly more than callers can name. The server checks the rest. */
 export const mayUndeclare = ({declared, definition: d}) =>
   declared && !d.slots && !d.share_by && !d.policy && Object.keys(d.budgets ?? {}).every(isListed)
 
 /** @param {any} semaphore */
-export const undeclare = ({name, rev}) => ask({
-  title: `Hand ${name} back to its callers?`,
-  body: html`<p>The limit and the rate that its callers name apply again. Holders, waiters and the balance stay.</p>
-    <p>While anybody holds or waits, no request raises the limit or removes the rate. If you have lowered the limit or added a rate, undo that first.</p>
-    <p>Without a declaration, it disappears after an hour without use. Requests that name neither a limit nor a rate then fail.</p>`,
-  verb: "Undeclare it",
-  run: () => save({name, rev, below: "/undeclare"}, "POST", {}),
-})
-
-function remove({name, status: {in_use, waiting}}) {
-  const used = in_use + waiting > 0
+export function undeclare(semaphore) {
+  const seen = seenIn("semaphores", semaphore)
   ask({
-    title: `Delete ${name}?`,
-    body: used ? html`<p>${plural(in_use, "permit is", "permits are")} in use and ${plural(waiting, "request waits", "requests wait")}.
-        All of them are told that the semaphore is gone.</p>
-        <${Field} name="typed" label="Type its name to delete it anyway" required />`
-      : html`<p>Nobody uses it. The next request that names a limit creates it again.</p>`,
-    verb: "Delete the semaphore", danger: true,
-    run: async ({typed}) => {
-      if (used && typed !== name) throw new Error(`That is not its name. It is ${name}`)
-      await api("DELETE", path(name) + (used ? "&break=true" : ""))
-      location.hash = link("")
-    },
+    title: `Hand ${seen.name} back to its callers?`,
+    body: html`<p>The limit and the rate that its callers name apply again. Holders, waiters and the balance stay.</p>
+      <p>While anybody holds or waits, no request raises the limit or removes the rate. If you have lowered the limit or added a rate, undo that first.</p>
+      <p>Without a declaration, it disappears after an hour without use. Requests that name neither a limit nor a rate then fail.</p>`,
+    verb: "Undeclare it",
+    run: () => save(seen, "POST", {}, {below: "/undeclare"}),
   })
 }
 
@@ -349,7 +357,7 @@ export const createThen = next => ask({
   body: html`<${Field} name="name" label="Name" required maxlength="200" /><${NewSettings} />`,
   verb: "Make the semaphore",
   run: async ({name, ...fields}) => {
-    const made = await save({name}, "PUT", newDefinition(fields))
+    const made = await save({list: "semaphores", name}, "PUT", newDefinition(fields))
     next(made)
     return made
   },
@@ -363,22 +371,15 @@ export const createTemplate = () => ask({
 })
 
 /** @param {any} template an item of the overview's templates */
-export const editTemplate = ({pattern, rev, definition: before, semaphores}) => ask({
-  title: `Edit ${pattern}`,
-  body: html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p>
-    <${Limit} defaultValue=${shownLimit(before)} required=${false} hint="With budgets it may be empty" /><${Settings} of=${before} />
-    <button type="button" class="link bad" onClick=${() => removeTemplate(pattern)}>Delete this template…</button>`,
-  verb: "Save the template",
-  run: fields => saveEdit({list: "templates", name: pattern, rev}, fields, before),
-})
-
-/** @param {string} pattern */
-const removeTemplate = pattern => ask({
-  title: `Delete ${pattern}?`,
-  body: html`<p>Nobody loses a lease. Requests for new names will need a limit, unless another template matches.</p>`,
-  verb: "Delete the template", danger: true,
-  run: async () => {
-    await api("DELETE", at("templates", pattern))
-    location.hash = link("")
-  },
-})
+export function editTemplate(template) {
+  const {pattern, definition: shown, semaphores} = template
+  const seen = seenIn("templates", template)
+  ask({
+    title: `Edit ${pattern}`,
+    body: html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p>
+      <${Limit} defaultValue=${shownLimit(shown)} required=${false} hint="With budgets it may be empty" /><${Settings} of=${shown} />
+      <button type="button" class="link bad" onClick=${() => askToRemoveTemplate(seen)}>Delete this template…</button>`,
+    verb: "Save the template",
+    run: fields => saveEdit(seen, fields, shown),
+  })
+}

@@ -1,12 +1,13 @@
 // Policies: upload, try, shadow, enforce, roll back. Versions are named by the first letters of their SHA-256.
 import {signal} from "@preact/signals"
 import {useState} from "preact/hooks"
-import {askToBind, askToEditBinding, askToShadow} from "./bind.js"
+import {askToBind, askToEditBinding, askToShadow, askToUnbind} from "./bind.js"
 import {Bindings, countColumns, countsOf, describeUse} from "./bindings.js"
+import {read, save, seenIn} from "./conflicts.js"
 import {Decisions, short, verdict} from "./decisions.js"
 import {api, at, may, useTopic} from "./live.js"
 import {
-  askToActivate, askToEnforce, askToRollBack, askToRollBackAll, change, earlierVersions, isRollback, newestFirst,
+  askToActivate, askToEnforce, askToRollBack, askToRollBackAll, earlierVersions, isRollback, newestFirst,
   title, usersOf,
 } from "./rollout.js"
 import {link, route} from "./route.js"
@@ -39,19 +40,16 @@ const listColumns = [
 
 export function Policies() {
   const state = useTopic("policies")
-  const listed = useTopic("semaphores")
   const {policies} = state
-  const {semaphores} = listed
   if (!policies) return html`<${Unknown} state=${state} />`
-  if (!semaphores) return html`<${Unknown} state=${listed} />` // or the dialog that binds would say that there are none
   const {name} = route.value
-  if (!name) return html`<${PolicyList} policies=${policies} semaphores=${semaphores} />`
-  if (policies.has(name)) return html`<${PolicyPage} policy=${policies.get(name)} policies=${policies} semaphores=${semaphores} />`
+  if (!name) return html`<${PolicyList} policies=${policies} />`
+  if (policies.has(name)) return html`<${PolicyPage} policy=${policies.get(name)} policies=${policies} />`
   return html`<div class="late"><${Empty} title="There is no policy “${name}”" heading="h1"><a href=${link("policies")}>See all policies</a>.<//></div>`
 }
 
-/** @param {{policies: Map<string, any>, semaphores: Map<string, any>}} props */
-function PolicyList({policies, semaphores}) {
+/** @param {{policies: Map<string, any>}} props */
+function PolicyList({policies}) {
   const all = [...policies.values()]
   const rows = all.filter(p => !p.builtin || p.used_by.length).map(rowOf)
   const head = html`<h1>Policies</h1><p>A policy decides how many permits a request weighs.</p>`
@@ -61,16 +59,17 @@ function PolicyList({policies, semaphores}) {
         A policy decides how many permits a request weighs. Use a built-in one, or
         ${" "}<a href="docs/policy-writing">write one in Go, C, Rust or AssemblyScript</a>.<//>`}
     <div class="policy-page">
-      <${Builtins} policies=${all.filter(p => p.builtin)} semaphores=${semaphores} />
-      ${may("operate") && html`<${Upload} policies=${policies} semaphores=${semaphores} />`}
+      <${Builtins} policies=${all.filter(p => p.builtin)} />
+      ${may("operate") && html`<${Upload} policies=${policies} />`}
     </div>`
 }
 
 /**
  * Shows one policy: first what the operator acts on, then its bindings, and then its decisions.
- * @param {{policy: any, policies: Map<string, any>, semaphores: Map<string, any>}} props
+ * @param {{policy: any, policies: Map<string, any>}} props
  */
-function PolicyPage({policy, policies, semaphores}) {
+function PolicyPage({policy, policies}) {
+  const {semaphores = new Map()} = useTopic("semaphores")
   const bound = (policy.results ?? []).toSorted((a, b) => Number(Boolean(a.shadow)) - Number(Boolean(b.shadow)))
   const mayDelete = may("operate") && !policy.builtin && !policy.used_by.length
   return html`
@@ -81,11 +80,11 @@ function PolicyPage({policy, policies, semaphores}) {
     ${!policy.used_by.length && html`<p class="answer">It is not bound, so it decides nothing.</p>`}
     <div class="policy-page">
       <div>
-        ${policy.builtin ? html`<${Builtins} policies=${[policy]} semaphores=${semaphores} />`
-          : html`<${Versions} policy=${policy} semaphores=${semaphores} />`}
+        ${policy.builtin ? html`<${Builtins} policies=${[policy]} />`
+          : html`<${Versions} policy=${policy} />`}
         <${Comparisons} policy=${policy} />
       </div>
-      <div>${may("operate") && !policy.builtin && html`<${Upload} into=${policy.name} policies=${policies} semaphores=${semaphores} />`}</div>
+      <div>${may("operate") && !policy.builtin && html`<${Upload} into=${policy.name} policies=${policies} />`}</div>
     </div>
     ${policy.used_by.length > 0 && html`<${Bindings} key=${policy.name} policy=${policy} semaphores=${semaphores}
       actionsOf=${user => html`<${BindingActions} policy=${policy} user=${user} />`} />`}
@@ -95,20 +94,23 @@ function PolicyPage({policy, policies, semaphores}) {
     </div>`
 }
 
-/** @param {{name: string, rev: number, versions: unknown[]}} policy */
-const askToDelete = ({name, rev, versions}) => ask({
-  title: `Delete ${name}?`,
-  body: html`<p>This deletes the policy and its ${plural(versions.length, "version")}. It cannot be undone.</p>`,
-  verb: "Delete the policy", danger: true,
-  run: async () => {
-    await api("DELETE", at("policies", name), undefined, {"If-Match": `"${rev}"`})
-    lastUpload.value = undefined
-    location.hash = link("policies")
-  },
-})
+/** @param {import("./rollout.js").Policy} policy */
+function askToDelete(policy) {
+  const seen = seenIn("policies", policy)
+  ask({
+    title: `Delete ${seen.name}?`,
+    body: () => html`<p>This deletes the policy and its ${plural(seen.versions.length, "version")}. It cannot be undone.</p>`,
+    verb: "Delete the policy", danger: true,
+    run: async () => {
+      await save(seen, "DELETE")
+      lastUpload.value = undefined
+      location.hash = link("policies")
+    },
+  })
+}
 
 /** Offers the policies that come with permitd. */
-function Builtins({policies, semaphores}) {
+function Builtins({policies}) {
   return html`<section>
     <div class="head"><h2>Built in</h2><p><a href="docs/policies#built-in-policies">How to configure them</a></p></div>
     <ul class="builtins">${policies.map(p => html`<li key=${p.name}>
@@ -116,8 +118,8 @@ function Builtins({policies, semaphores}) {
       <pre class="mono" title="An example of its configuration">${p.builtin.config}</pre>
       ${may("operate") && html`<span class="actions">
         <button class="small" aria-label="Try ${p.name}" onClick=${() => showTrial(p.name)}>Try</button>
-        <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToShadow(p, "", semaphores)}>Shadow…</button>
-        <button class="small" aria-label="Bind ${p.name}" onClick=${() => askToBind(p, "", semaphores)}>Bind…</button>
+        <button class="small" aria-label="Shadow ${p.name}" onClick=${() => askToShadow(p, "")}>Shadow…</button>
+        <button class="small" aria-label="Bind ${p.name}" onClick=${() => askToBind(p, "")}>Bind…</button>
       </span>`}</li>`)}</ul>
   </section>`
 }
@@ -129,18 +131,6 @@ function showTrial(name) {
   addEventListener("hashchange", scroll, {once: true})
   location.hash = link("policies", name)
 }
-
-/**
- * @param {any} policy
- * @param {{semaphore: string, template?: boolean, shadow?: boolean, step?: number}} user an item of its used_by
- */
-const askToUnbind = (policy, user) => ask({
-  title: `Unbind ${policy.name} from ${title(user)}?`, verb: user.shadow ? "Remove the shadow" : "Unbind the policy", danger: !user.shadow,
-  body: html`<p>${user.shadow ? "New requests are no longer compared."
-    : user.step ? "The other policies of its list go on deciding." : "New requests weigh what they ask for."} The configuration and the
-    settings of this binding are deleted.</p>`,
-  run: () => change(user, {[user.shadow ? "shadow" : "policy"]: user.step ? {name: policy.name, step: "remove"} : null}),
-})
 
 /** @param {{policy: any, user: import("./rollout.js").User}} props */
 function BindingActions({policy, user}) {
@@ -218,19 +208,19 @@ function Comparison({policy, of: comparison}) {
   </section>`
 }
 
-function Versions({policy, semaphores}) {
+function Versions({policy}) {
   const [active, ...others] = policy.versions
   const uses = (/** @type {any} */ version) => describeUse(usersOf(policy, version))
   return html`<section>
     <div class="head"><h2>Versions of ${policy.name}</h2><p>A binding follows the active version, unless it is pinned.</p></div>
     <ul class="versions">${[active, ...newestFirst(others)].map((v, i) => html`<li key=${v.sha256}>
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
-      <span>${i === 0 && html`<b>active</b>, `}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v).length > 0 && ", "}${uses(v)}</span>
+      <span>${i === 0 && html`<b>active</b>, `}${v.sha256 === policy.rollback_sha256 && "active before, "}<${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v).length > 0 && ", "}${uses(v)}</span>
       ${may("operate") && html`<span class="actions">
         ${isRollback(policy, v) ? html`<button class="small" onClick=${() => askToRollBackAll(policy.name, v)}>Roll back to it…</button>`
           : i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>Activate…</button>`}
-        <button class="small" onClick=${() => askToShadow(policy, v.sha256, semaphores)}>Shadow…</button>
-        <button class="small" onClick=${() => askToBind(policy, v.sha256, semaphores)}>
+        <button class="small" onClick=${() => askToShadow(policy, v.sha256)}>Shadow…</button>
+        <button class="small" onClick=${() => askToBind(policy, v.sha256)}>
           ${i > 0 ? "Pin…" : "Bind…"}</button>
       </span>`}</li>`)}</ul>
   </section>`
@@ -239,11 +229,16 @@ function Versions({policy, semaphores}) {
 const lastUpload = signal() // what became of it
 
 // upload stores a module. A further version of a policy is stored inactive, so that an upload changes no decision.
-async function upload(file, name, before) {
+// shown is that policy as the page has it. The page may be behind, so only the server can say that a name is new.
+async function upload(file, name, shown) {
   const done = result => lastUpload.value = {file: file.name, name, ...result}
   done({busy: true})
   try {
-    const policy = await api("PUT", at("policies", name) + (before ? "&inactive=true" : ""), file)
+    const before = shown ?? await read("policies", name).catch(error => {
+      if (error.status !== 404) throw error
+    })
+    const policy = before ? await api("PUT", at("policies", name) + "&inactive=true", file)
+      : await save({list: "policies", name}, "PUT", file)
     done({policy, deleted: policy.warnings, version: policy.versions.find(v => !before?.versions.some(old => old.sha256 === v.sha256))})
     if (route.value.page === "policies" && !route.value.name) location.hash = link("policies", name)
   } catch (error) {
@@ -253,9 +248,9 @@ async function upload(file, name, before) {
 
 /**
  * Takes a file. On the page of the policy into, it uploads the file immediately. On the list, it waits for a name.
- * @param {{into?: string, policies: Map<string, any>, semaphores: Map<string, any>}} props
+ * @param {{into?: string, policies: Map<string, any>}} props
  */
-function Upload({into, policies, semaphores}) {
+function Upload({into, policies}) {
   const [over, setOver] = useState(false)
   const [chosen, setChosen] = useState()
   const [typedName, setTypedName] = useState()
@@ -292,7 +287,7 @@ function Upload({into, policies, semaphores}) {
       <button class="main" disabled=${!chosen}>Upload</button></form>`}
     ${policies.has(name) && html`<p class="hint">That policy exists. The file becomes an inactive version of it.</p>`}
     <div role="status">${last && (!into || last.name === into) && html`<${Uploaded} ...${last}
-      policy=${policies.get(last.name) ?? last.policy} semaphores=${semaphores} />`}</div>
+      policy=${policies.get(last.name) ?? last.policy} />`}</div>
   </section>`
 }
 
@@ -302,7 +297,7 @@ const warnings = {
   needs_configuration: "It needs a configuration, so it was not tested.",
 }
 
-function Uploaded({file, name, busy, policy, version: v, deleted = [], error, semaphores}) {
+function Uploaded({file, name, busy, policy, version: v, deleted = [], error}) {
   if (busy) return html`<article><h3>${file} is checked…</h3></article>`
   if (error) {
     return html`<article><h3><${Icon} of="bad" />${file} was refused</h3>
@@ -322,6 +317,6 @@ function Uploaded({file, name, busy, policy, version: v, deleted = [], error, se
     }} />
     ${v.warnings && html`<p class="warned"><${Icon} of="warn" />${v.warnings.map(w => warnings[w] ?? w).join(" ")}</p>`}
     ${deleted.map(text => html`<p class="warned"><${Icon} of="warn" />${sentence(text)}</p>`)}
-    <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToShadow(policy, v.sha256, semaphores)}>Shadow…</button>
+    <p class="buttons"><button class=${deciding.length ? "" : "main"} onClick=${() => askToShadow(policy, v.sha256)}>Shadow…</button>
       <button onClick=${() => showTrial(name)}>Try with values</button></p></article>`
 }

@@ -1,10 +1,10 @@
 // The dialogs that change which version of a policy decides: activate, enforce and roll back.
 // Each says beforehand whose requests it affects. None moves a pin without naming it.
-import {Configuration, pathOf, short} from "./decisions.js"
+import {conflict, read, save, saveOnce, seenIn} from "./conflicts.js"
+import {Configuration, short} from "./decisions.js"
 import {api, at, useTopic} from "./live.js"
-import {save} from "./operate.js"
-import {bindingOf, isList, policyNames, stepFor, stepsOf} from "./steps.js"
-import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
+import {bindingOf, isList, policyNames, stepFor} from "./steps.js"
+import {ask, askAfter, exact, html, Icon, Name, Pairs} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string, step?: number}} User an item of used_by */
 /** @typedef {{sha256: string, at: string, by?: string}} Version */
@@ -14,21 +14,22 @@ import {ask, exact, html, Icon, Name, Pairs} from "./ui.js"
  *   failures?: Tally, seconds?: number}} Result the counts of a version with one configuration
  */
 /**
- * @typedef {{name: string, versions: Version[], used_by: User[], results?: Result[], builtin?: object}}
- * Policy the active version first
+ * @typedef {object} Policy
+ * @property {string} name
+ * @property {Version[]} versions the active version first
+ * @property {string} [rollback_sha256] the version that was active before
+ * @property {User[]} used_by
+ * @property {Result[]} [results]
+ * @property {object} [builtin]
  */
+/** @typedef {import("./conflicts.js").Seen} Seen */
 /** @typedef {Record<string, string | null | undefined>} Binding as a definition or a form has it */
 
-/** @type {(user: User, patch: any) => object} makes a patch of a step keep the other policies of its list */
-const keepingOthers = (user, patch) =>
-  user.step && patch.policy ? {...patch, policy: {...patch.policy, step: patch.policy.step ?? "same"}} : patch
+/** @type {(user: User) => Promise<Seen>} reads the semaphore or the template of a binding */
+export const readOwner = user => read(user.template ? "templates" : "semaphores", user.semaphore)
 
-/** @type {(user: User, patch: object) => Promise<any>} */
-export const change = (user, patch) => api("PATCH", pathOf(user), keepingOthers(user, patch))
-
-/** @type {(user: User, rev: number, patch: object) => Promise<any>} fails unless user still has that revision */
-const changeAt = (user, rev, patch) =>
-  save({list: user.template ? "templates" : "semaphores", name: user.semaphore, rev}, "PATCH", keepingOthers(user, patch))
+/** @type {(owner: Seen, binding: Binding) => object} changes the step of that name, if owner has a list of policies */
+const patchOf = (owner, binding) => ({policy: {...binding, step: isList(owner.definition.policy) ? "same" : undefined}})
 
 /** @type {(user: User) => string} */
 export const title = user => user.semaphore + (user.template ? " (template)" : "")
@@ -92,20 +93,22 @@ export const NoChange = ({children}) => html`<p class="warned"><${Icon} of="warn
   <span><b>This changes no decision.</b> ${children}</span></p>`
 
 /** @type {(policy: Policy, sha256: string) => Promise<any>} */
-const activate = (policy, sha256) => api("PUT", at("policies", policy.name), {sha256})
+const activate = (policy, sha256) => saveOnce(seenIn("policies", policy), "PUT", {sha256})
 
 /**
- * Opens a dialog that runs only if the active version and the bindings are still those that it describes.
+ * Returns a dialog that runs only if the active version and the bindings are still those that it describes. run gets
+ * the present policy, so that an inactive upload, which changes the revision, does not delay a rollback.
  * @param {Policy} policy
- * @param {{title: string, verb: string, body: unknown, run: (form: Record<string, string>) => Promise<any>}} dialog
+ * @param {{title: string, verb: string, body: unknown, run: (form: Record<string, string>, present: Policy) => any}} dialog
  */
-function askAbout(policy, dialog) {
+function guarded(policy, dialog) {
   const state = (/** @type {Policy} */ p) => JSON.stringify([p.versions[0].sha256, p.used_by])
   const run = async (/** @type {Record<string, string>} */ form) => {
-    if (state(await api("GET", at("policies", policy.name))) === state(policy)) return dialog.run(form)
-    throw new Error(`Somebody has changed ${policy.name} or its bindings meanwhile. Cancel, and start again.`)
+    const present = await api("GET", at("policies", policy.name))
+    if (state(present) === state(policy)) return dialog.run(form, present)
+    throw conflict(seenIn("policies", policy), seenIn("policies", present))
   }
-  ask({...dialog, run})
+  return {...dialog, run}
 }
 
 /**
@@ -119,18 +122,18 @@ export function askToActivate(policy, version) {
   const remedy = pinned.some(user => !user.shadow)
     ? "Activating never moves a pin. To move one, use “Roll back…” or “Settings…” of its binding."
     : "No semaphore has this policy yet. To let it decide, use “Bind…”, or enforce its shadow."
-  askAbout(policy, {
+  ask(guarded(policy, {
     title: `Activate ${policy.name} ${short(sha256)}?`, verb: "Activate the version",
     body: html`
       ${followers(policy).some(user => !user.shadow)
         ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
         : html`<${NoChange}>${remedy}<//>`}
       <${Pairs} of=${{"Switch to it": list(followers(policy)), "Stay pinned": list(pinned)}} />`,
-    run: () => activate(policy, sha256).catch(async error => {
+    run: (_, present) => activate(present, sha256).catch(async error => {
       if (error.kind === "invalid_module") await checkConfigurations(policy, sha256, followers(policy))
       throw error
     }),
-  })
+  }))
 }
 
 /** @param {{name: string, value: string, label: string, hint: string, chosen?: boolean}} props */
@@ -172,46 +175,51 @@ function EarlierConfiguration({policy, user}) {
     ${earlier && html` Before its last change, it was <code>${earlier}</code>.`}</p>`
 }
 
+/** @typedef {{version: Version, resume: () => Promise<void>}} ForAll a rollback for all that waits for one binding */
+
 /**
  * Asks before it gives one binding an earlier version and a configuration, in one step.
- * @param {Policy} policy
- * @param {User} user
- * @param {{version: Version, resume: () => Promise<void>}} [forAll] a rollback for all that waits for this one
+ * @type {(policy: Policy, user: User, forAll?: ForAll) => Promise<void>}
  */
-export async function askToRollBack(policy, user, forAll) {
-  const {rev, definition} = await api("GET", pathOf(user))
+export const askToRollBack = askAfter(async (policy, user, forAll) => {
+  const owner = await readOwner(user)
+  const runsActive = versionOf(policy, user.version) === policy.versions[0]
+  // The server knows only what was active before, and not what another pin has replaced.
+  const preselected = forAll?.version.sha256 ?? (runsActive && policy.rollback_sha256)
   const earlier = forAll ? [forAll.version] : earlierVersions(policy, user.version)
   const later = policy.versions.filter(v => !forAll && !earlier.includes(v) && v !== versionOf(policy, user.version))
   const versions = [...earlier, ...later]
-  const label = (/** @type {Version} */ v) =>
-    short(v.sha256) + (v === policy.versions[0] ? ", the active version" : later.includes(v) ? ", a later upload" : "")
+  const label = (/** @type {Version} */ v) => short(v.sha256) + (v === policy.versions[0] ? ", the active version"
+    : v.sha256 === policy.rollback_sha256 ? ", active before" : later.includes(v) ? ", a later upload" : "")
   const activates = !forAll && !user.version && followers(policy).length === 1
   const deciding = decidedByActive(policy)
   const offersAll = !forAll && deciding.length > 1 && deciding.includes(user)
-  const goToAll = (/** @type {any} */ event) =>
-    askToRollBackAll(policy.name, versions.find(v => v.sha256 === event.target.form.version.value) ?? versions[0])
+  const goToAll = (/** @type {any} */ {target: {form}}) => {
+    const chosen = versions.find(v => v.sha256 === new FormData(form).get("version"))
+    return chosen ? askToRollBackAll(policy.name, chosen) : form.reportValidity()
+  }
   const outcome = activates ? `The version becomes the active one, and ${title(user)} follows it.`
     : forAll ? `${title(user)} is pinned to the version at once. The rollback for all goes on afterwards.`
     : `Only ${title(user)} changes, and is pinned to the version.`
-  askAbout(policy, {
+  return guarded(policy, {
     title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back the binding",
-    body: html`<p>${outcome}${" "}
+    body: () => html`<p>${outcome}${" "}
         ${offersAll && html`<button type="button" class="link" onClick=${goToAll}>Roll back for all…</button>`}</p>
-      <fieldset><legend>Version</legend>${versions.map((v, i) => html`<${Radio}
-        name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${i === 0} />`)}
+      <fieldset><legend>Version</legend>${versions.map(v => html`<${Radio}
+        name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${v.sha256 === preselected} />`)}
       </fieldset>
-      <${Configuration} value=${bindingOf(definition, user)?.config} />
+      <${Configuration} value=${bindingOf(owner.definition, user)?.config} />
       <${EarlierConfiguration} policy=${policy} user=${user} />`,
-    run: async ({version, config}) => {
-      const saved = await changeAt(user, rev, {policy: {name: policy.name, version, config}}).catch(error => {
+    run: async ({version, config}, present) => {
+      const saved = await save(owner, "PATCH", patchOf(owner, {name: policy.name, version, config})).catch(error => {
         if (error.field !== "config") throw error
         throw new Error(`Nothing was changed. Enter a configuration that ${short(version)} accepts (${error.message}).`)
       })
       if (forAll) return forAll.resume()
-      return activates ? activateAndUnpin(policy, user, version, saved.rev) : saved
+      return activates ? activateAndUnpin(present, user, version, seenIn(owner.list, saved)) : saved
     },
   })
-}
+})
 
 /**
  * Returns the bindings with whose configuration a version does not start. It leaves out those for which that cannot be
@@ -222,7 +230,7 @@ export async function askToRollBack(policy, user, forAll) {
  */
 async function refusedBy(policy, version, users) {
   const refuses = async (/** @type {User} */ user) => {
-    const config = bindingOf((await api("GET", pathOf(user))).definition, user)?.config
+    const config = bindingOf((await readOwner(user)).definition, user)?.config
     const answer = await api("POST", at("policies", policy.name, "/evaluate"), {version, config})
     return answer.fault && !answer.evaluate_ns // It failed before it saw the request.
   }
@@ -248,10 +256,10 @@ async function movePins(policy, users, version) {
   const warnings = []
   for (const user of users) {
     try {
-      const {rev, definition} = await api("GET", pathOf(user))
-      const now = bindingOf(definition, user)
+      const owner = await readOwner(user)
+      const now = bindingOf(owner.definition, user)
       if (now?.name !== policy.name || now.version !== user.version) throw new Error("Somebody has changed it meanwhile.")
-      await changeAt(user, rev, {policy: {name: policy.name, version}})
+      await save(owner, "PATCH", patchOf(owner, {name: policy.name, version}))
     } catch (error) {
       const wanted = version ? `changed to ${short(version)}` : "removed"
       warnings.push(`The pin of ${title(user)} was not ${wanted}: ${/** @type {Error} */ (error).message}`)
@@ -263,11 +271,10 @@ async function movePins(policy, users, version) {
 /**
  * Asks before it activates an earlier version, and moves the pins of the active version to it. It changes no
  * configuration. So a binding whose configuration that version refuses is first rolled back alone, which pins it.
- * @param {string} name of a policy
- * @param {Version} version
- * @param {User[]} [wentAhead] the followers that were rolled back alone, which follow again in the end
+ * wentAhead has the followers that were rolled back alone, which follow again in the end.
+ * @type {(name: string, version: Version, wentAhead?: User[]) => Promise<void>}
  */
-export async function askToRollBackAll(name, version, wentAhead = []) {
+export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) => {
   const policy = /** @type {Policy} */ (await api("GET", at("policies", name)))
   const [from, to] = [short(policy.versions[0].sha256), short(version.sha256)]
   const deciding = decidedByActive(policy)
@@ -285,10 +292,9 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
       <button type="button" class="small" onClick=${() => rollBackAlone(user)}>Roll back…</button></li>`)}</ul>`
   const dialogTitle = `Roll back ${name} to ${to} for all?`
   if (refused.some(user => !user.version)) { // The server would refuse the activation.
-    ask({title: dialogTitle, body: warning})
-    return
+    return {title: dialogTitle, body: warning}
   }
-  askAbout(policy, {
+  return guarded(policy, {
     title: dialogTitle, verb: "Roll back for all",
     body: html`<p>${to}, ${describeUpload(version)}, becomes the active version. No configuration changes.</p>
       <${Pairs} of=${{
@@ -301,8 +307,8 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
         <small>Otherwise ${from} goes on deciding there.
           ${" "}Pinned bindings also miss the next activation, until you unpin them with “Settings…”.</small></label>`}
       ${refused.length > 0 && warning}`,
-    run: async form => {
-      await activate(policy, version.sha256).catch(error => {
+    run: async (form, present) => {
+      await activate(present, version.sha256).catch(error => {
         if (error.status !== 403) throw error
         throw new Error(`${error.message}. To roll back one binding, use “Roll back…” in its row.`)
       })
@@ -311,7 +317,7 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
       return warnings.length > 0 && {warnings}
     },
   })
-}
+})
 
 /**
  * Activates the version that a binding was just pinned to, and lets the binding follow it. Because the pin comes first,
@@ -319,12 +325,12 @@ export async function askToRollBackAll(name, version, wentAhead = []) {
  * @param {Policy} policy
  * @param {User} user
  * @param {string} sha256
- * @param {number} rev the revision of user that has the pin
+ * @param {Seen} owner the semaphore or the template of user, with the pin
  */
-function activateAndUnpin(policy, user, sha256, rev) {
+function activateAndUnpin(policy, user, sha256, owner) {
   const warn = (/** @type {string} */ failure) => (/** @type {Error} */ error) =>
     ({warnings: [`${title(user)} is now pinned to ${short(sha256)}, but ${failure}: ${error.message}`]})
-  const unpin = () => changeAt(user, rev, {policy: {name: policy.name, version: ""}})
+  const unpin = () => save(owner, "PATCH", patchOf(owner, {name: policy.name, version: ""}))
     .catch(warn("the pin was not removed after the activation"))
   const finish = async (/** @type {{warnings?: string[]}} */ activated) => {
     const warnings = [activated, await unpin()].flatMap(answer => answer?.warnings ?? [])
@@ -335,15 +341,15 @@ function activateAndUnpin(policy, user, sha256, rev) {
 
 /**
  * Asks before it makes a shadow the policy, with all its settings.
- * @param {Policy} policy
- * @param {User} comparison
+ * @type {(policy: Policy, comparison: User) => Promise<void>}
  */
-export async function askToEnforce(policy, comparison) {
-  const {rev, definition: {policy: bound, shadow}} = await api("GET", pathOf(comparison))
+export const askToEnforce = askAfter(async (policy, comparison) => {
+  const owner = await readOwner(comparison)
+  const {policy: bound, shadow} = owner.definition
   const present = stepFor(bound, policy.name)
   const step = isList(bound) ? present ? "same" : "last" : undefined
   const sha256 = shadow?.name === policy.name && versionOf(policy, shadow.version)?.sha256
-  if (!sha256) return // Somebody has just removed or replaced the shadow.
+  if (!sha256) throw new Error(`Somebody has removed or replaced the shadow of ${title(comparison)}.`)
   const {name, config = "", on_fault = "", timeout = null, isolation = ""} = shadow // A PATCH keeps what it does not name.
   const staysPinned = Boolean(present?.version) && !policy.builtin
   const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
@@ -351,7 +357,7 @@ export async function askToEnforce(policy, comparison) {
   const replaced = present && `, in place of ${present.name === name ? "the present binding" : present.name}`
   const role = step === "last" ? `the last policy, after ${policyNames(bound)}`
     : step ? `the step ${name} of the list ${policyNames(bound)}` : `the policy${replaced ?? ""}`
-  askAbout(policy, {
+  return guarded(policy, {
     title: `Enforce ${name} ${short(sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
     body: html`<p>The shadow ends and becomes ${role}. Leases keep the weight they have.</p>
       <${Pairs} of=${{
@@ -364,13 +370,12 @@ export async function askToEnforce(policy, comparison) {
       ${activates && html`<${Reach} policy=${policy} user=${comparison} />`}
       ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
-    run: async ({reach}) => {
+    run: async ({reach}, presentPolicy) => {
       const binding = {name, version, config, on_fault, timeout, isolation, step}
       if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, comparison))
-      const saved = await changeAt(comparison, rev, {policy: binding, shadow: null})
-      const place = stepsOf(saved.definition.policy).findIndex(each => each.name === name) + 1
-      const user = step ? {...comparison, step: place} : comparison
-      return activates && reach !== "pin" ? activateAndUnpin(policy, user, sha256, saved.rev) : saved
+      const saved = await saveOnce(owner, "PATCH", {policy: binding, shadow: null})
+      if (!activates || reach === "pin") return saved
+      return activateAndUnpin(presentPolicy, comparison, sha256, seenIn(owner.list, saved))
     },
   })
-}
+})

@@ -126,29 +126,54 @@ export function Copy({text}) {
   return html`<button class="plain" onClick=${click}><${Icon} of=${label === "Copied" ? "done" : "copy"} />${label}</button>`
 }
 
-// dialog is what asks for a confirmation: {title, verb, run, body, ready}. Updates of the page below do not touch it.
+// dialog is what asks for a confirmation: {title, verb, run, body, danger}. Updates of the page below do not touch it.
+// A body that is a function gets the latest error as a property, which has it drawn again after a conflict.
 export const dialog = signal(null)
 export const ask = options => dialog.value = options
 
-export function Dialog() {
-  const asked = dialog.value
+/**
+ * askAfter makes a function that opens the dialog which prepare returns, or says why prepare has failed.
+ * A late answer never replaces a dialog that was opened meanwhile.
+ * @template {unknown[]} A
+ * @param {(...args: A) => Promise<object>} prepare
+ * @returns {(...args: A) => Promise<void>}
+ */
+export const askAfter = prepare => async (...args) => {
+  const before = dialog.peek()
+  const asked = await prepare(...args)
+    .catch(error => ({title: "The dialog cannot be opened", body: html`<${Refusal} error=${error} />`}))
+  if (!dialog.peek() || dialog.peek() === before) ask(asked)
+}
+
+/**
+ * Refusal shows an error. A conflict also lists what has changed. Its checkbox keeps a double click from confirming that unread.
+ * @param {{error: Error & {changes?: string[], mayContinue?: boolean}}} props
+ */
+const Refusal = ({error: {message, changes, mayContinue}}) => html`<div class="refusal" role="alert">
+  <p class="refused"><${Icon} of="bad" />${message}</p>
+  ${changes && html`<ul>${changes.map(change => html`<li>${change}</li>`)}</ul>
+    ${mayContinue ? html`<${Field} type="checkbox" required label="Apply my change on top of this"
+      hint="Nothing was saved yet. Where you both changed the same setting, yours wins." />`
+      : html`<p>Nothing was saved. Cancel, and start again.</p>`}`}</div>`
+
+// Each question has its own state and element. So it inherits no error, and the late close event of one cannot close the next.
+export const Dialog = () => dialog.value && html`<${Question} key=${dialog.value} asked=${dialog.value} />`
+
+function Question({asked}) {
   const ref = useRef()
   const [error, setError] = useState(null)
   const [busy, setBusy] = useState(false)
   useEffect(() => {
-    setError(null)
-    if (!asked) return
     ref.current.showModal()
     // Typing goes to the first field. If there is none, or the act is dangerous, Enter cancels.
     const field = asked.danger ? null : ref.current.querySelector("input, .fields textarea, select:invalid")
-    const first = field ?? ref.current.querySelector("footer button")
+    const first = ref.current.querySelector("[type=radio]:checked") ?? field ?? ref.current.querySelector("footer button")
     first.focus()
     field?.select?.()
-  }, [asked])
+  }, [])
   useEffect(() => { // in a long form, the error would be out of sight
-    if (error) ref.current?.querySelector("form > .refused").scrollIntoView({block: "nearest"})
+    if (error) ref.current?.querySelector("form > .refusal").scrollIntoView({block: "nearest"})
   }, [error])
-  if (!asked) return null
   const run = async event => {
     event.preventDefault()
     setBusy(true)
@@ -163,12 +188,11 @@ export function Dialog() {
     }
     setBusy(false)
   }
-  // Each question has its own element, so that the late close event of one cannot close the next.
-  return html`<dialog key=${asked} ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
+  return html`<dialog ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
     <form onSubmit=${run}>
       <h2 id="dialog-title">${asked.title}</h2>
-      ${typeof asked.body === "function" ? html`<${asked.body} />` : asked.body}
-      ${error && html`<p class="refused" role="alert"><${Icon} of="bad" />${error.message}</p>`}
+      ${typeof asked.body === "function" ? html`<${asked.body} error=${error} />` : asked.body}
+      ${error && html`<${Refusal} key=${error} error=${error} />`}
       <footer>
         <button type="button" onClick=${() => ref.current.close()}>${asked.verb ? "Cancel" : "Close"}</button>
         ${asked.verb && html`<button class=${asked.danger ? "danger" : "main"} disabled=${busy}>${asked.verb}</button>`}

@@ -86,7 +86,7 @@ func TestAnEditOfACustomerKeepsItsOtherBudgetsAndTheEndOfItsTrial(t *testing.T) 
 		`"acme":{"calls":{"rate":"5/1m"},"daily":{"rate":"","quota":50,"per":"day","zone":"Asia/Tokyo","counts":"calls"}}`)
 }
 
-func TestAConflictIsExplainedWithoutHeaders(t *testing.T) {
+func TestANameThatIsTakenIsExplainedWithoutHeaders(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.mustRequest("PUT", "semaphores/db", "limit=3")
@@ -102,15 +102,6 @@ func TestAConflictIsExplainedWithoutHeaders(t *testing.T) {
 		v.waitForElementTexts(".refused", c.name+" exists already. Choose another name, or cancel and edit it.")
 		v.submitDialog("Cancel")
 	}
-
-	// Somebody else changes db while its form is open.
-	v.click("db")
-	v.click("Edit…")
-	v.typeInto("ttl", "45s")
-	s.mustRequest("PATCH", "semaphores/db", "limit=4")
-	v.click("Save the settings")
-	v.waitForElementTexts(".refused", "Somebody has changed or deleted db meanwhile. Cancel, and start again.")
-	expectParts(t, s.mustRequest("GET", "semaphores/db", ""), `"limit":4,`, `"ttl":"30s"`)
 }
 
 func TestBreakingInsteadOfRevokingKeepsTheReason(t *testing.T) {

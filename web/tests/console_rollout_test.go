@@ -284,10 +284,7 @@ func TestARollbackForAllKeepsAPinThatSomebodyMovesDuringTheActivation(t *testing
 	v.click("Roll back to it…")
 
 	// The page's activation is held back until the test has moved the pin of db and calls resume.
-	v.waitUntil(`(send => window.fetch = async (url, request) => {
-		if (request.method === "PUT") await new Promise(resolve => window.resume = resolve)
-		return send(url, request)
-	})(fetch)`)
+	v.holdRequests(`request.method === "PUT"`)
 	v.click("Roll back for all")
 	v.waitUntil("window.resume")
 	s.bindPolicy("semaphores/db", versions[2], unbound)
@@ -322,7 +319,7 @@ func TestAnActivationThatFollowersRefuseNamesThemAndChangesNothing(t *testing.T)
 	f.assertVersion(3, nil)
 }
 
-func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing.T) {
+func TestABindingGoesBackToAnEarlierUploadWithItsConfiguration(t *testing.T) {
 	t.Parallel()
 	f := serveFleet(t)
 	f.activate(1) // The server now lists the versions in the order 1, 2, 3.
@@ -335,7 +332,7 @@ func TestABindingGoesBackToTheLatestEarlierUploadWithItsConfiguration(t *testing
 	v.waitForElementTexts("dialog fieldset span", f.versions[2][:8],
 		f.versions[1][:8]+", the active version", later[:8]+", a later upload")
 	v.waitForText(`Before its last change, it was "tier g".`)
-	v.waitUntil(`document.querySelector("dialog form").version.value === "` + f.versions[2] + `"`)
+	v.clickSelector("dialog [name=version]")
 	v.waitUntil(`document.querySelector("dialog").innerText.match(/uploaded .+ by anonymous/g).length === 3`)
 	v.click("Roll back the binding")
 	v.waitForText("Nothing was changed. Enter a configuration that " + f.versions[2][:8] + " accepts")
@@ -467,6 +464,7 @@ func TestAPinStaysAPinAndWhatChangesNothingSaysSo(t *testing.T) {
 
 	v.click("Roll back…")
 	v.waitForText("Only db changes")
+	v.awaitField("version", versions[0])
 	v.submitDialog("Roll back the binding")
 	v.hasActive(versions[1], pinnedTo(versions[0]))
 	s.assertDecisions(map[string]string{"db": "2"})
@@ -502,6 +500,7 @@ func TestAnOperatorOfOneSemaphoreIsToldThatItsBindingIsPinned(t *testing.T) {
 	v.submitDialog("Close")
 	s.assertDecisions(map[string]string{"db": "3", "hidden": "2"})
 	v.click("Roll back…")
+	v.clickSelector("dialog [name=version]")
 	v.submitDialog("Roll back the binding")
 	s.assertDecisions(map[string]string{"db": "2", "hidden": "2"})
 
@@ -527,7 +526,7 @@ func TestADialogThatIsOutOfDateChangesNothing(t *testing.T) {
 		v.waitForText(verb)
 		meanwhile()
 		v.click(verb)
-		v.waitForText("meanwhile. Cancel, and start again.")
+		v.waitForText("meanwhile.", "Nothing was saved")
 		v.submitDialog("Cancel")
 	}
 

@@ -1,0 +1,90 @@
+// The dialogs that delete a semaphore or a template. Each reads who uses it now, and says what they will lose.
+import {read, readTemplates, save} from "./conflicts.js"
+import {inForce, lowestBudget} from "./limits.js"
+import {api, at} from "./live.js"
+import {link} from "./route.js"
+import {askAfter, count, Field, html, plural, warning} from "./ui.js"
+
+/** @typedef {import("./conflicts.js").Seen} Seen */
+
+/** @type {(pattern: string, name: string) => boolean} */
+function matches(pattern, name) {
+  const [first, ...parts] = pattern.split("*")
+  const last = parts.pop()
+  if (last === undefined) return pattern === name
+  let end = first.length
+  for (const part of parts) {
+    const start = name.indexOf(part, end)
+    if (start < 0) return false
+    end = start + part.length
+  }
+  return name.startsWith(first) && name.slice(end).endsWith(last)
+}
+
+/** @type {(semaphore: any) => Promise<string>} says what is spent of the budgets, or nothing if all are full */
+async function describeSpending(semaphore) {
+  const lowest = lowestBudget(inForce(semaphore))
+  if (lowest?.balance < lowest?.burst) return `${lowest.name} has ${count(lowest.balance)} of ${count(lowest.burst)} left`
+  if (!semaphore.definition.share_budgets) return ""
+  const {total} = await api("GET", at("semaphores", semaphore.name, "/balances") + "&sort=left&count=1")
+  return total ? `${plural(total, "tenant has", "tenants have")} spent part of a budget` : ""
+}
+
+/** Asks before it deletes the semaphore that a form has shown. */
+export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
+  const {name} = seen
+  const [present, templates] = await Promise.all([read("semaphores", name), readTemplates()])
+  const {in_use: inUse, waiting, balances} = present.status
+  const hasTemplate = templates.some(template => matches(template.name, name))
+  const followsAgain = present.declared && hasTemplate
+  const breaks = !followsAgain && inUse + waiting > 0
+  const spending = followsAgain ? "" : await describeSpending(present)
+  const needsName = breaks || Boolean(spending)
+  const idle = balances || present.definition.share_budgets
+    ? "Nobody holds a permit or waits, and its budgets are full right now. Callers may still use its rates or quotas."
+    : "Nobody uses it."
+  const outcome = followsAgain
+    ? html`<p>Its own settings are deleted, and it follows its template. Holders, waiters and balances stay.</p>`
+    : html`
+      ${breaks && warning(`${plural(inUse, "permit is", "permits are")} in use and ` +
+        `${plural(waiting, "request waits", "requests wait")}. All of them are told that the semaphore is gone.`)}
+      ${spending && warning(`A rate or a quota is in use: ${spending}. ` +
+        "Its balance is forgotten, so callers start again with a full budget.")}
+      ${!needsName && html`<p>${idle}</p>`}
+      <p>${hasTemplate ? "The next request creates it again from its template."
+        : "Requests then fail, unless they name a limit or a rate, which creates it again."}</p>`
+  return {
+    title: `Delete ${name}?`,
+    body: html`${outcome}
+      ${present.definition.paused && warning("It is paused. A pause of its own ends with it.")}
+      ${needsName && html`<${Field} name="typed" label="Type its name to delete it anyway" required />`}`,
+    verb: "Delete the semaphore",
+    danger: true,
+    run: async (/** @type {{typed?: string}} */ {typed}) => {
+      if (needsName && typed !== name) throw new Error(`That is not its name. It is ${name}`)
+      await save(seen, "DELETE", undefined, {query: breaks ? "&break=true" : ""})
+      location.hash = link("")
+    },
+  }
+})
+
+/** Asks before it deletes the template that a form has shown. */
+export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ seen) => {
+  const {waiting = 0} = (await readTemplates()).find(template => template.name === seen.name) ?? seen
+  const waiters = waiting ? `${plural(waiting, "waiting request fails", "waiting requests fail")}` : "Waiting requests fail"
+  return {
+    title: `Delete ${seen.name}?`,
+    body: () => html`
+      ${seen.definition.paused && [
+        warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
+        warning(`${waiters}, unless another template matches.`),
+      ]}
+      <p>Nobody loses a lease. Requests for new names will need a limit, unless another template matches.</p>`,
+    verb: "Delete the template",
+    danger: true,
+    run: async () => {
+      await save(seen, "DELETE")
+      location.hash = link("")
+    },
+  }
+})
