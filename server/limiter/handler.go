@@ -73,7 +73,7 @@ func (a *Admission) enter(w http.ResponseWriter, r *http.Request, user string, c
 // refuse in the same way:
 //
 //   - 429 with Retry-After means that the user is over a limit, or that the server has no room for a new user.
-//   - 422 means that the cost is above the burst, so waiting cannot help.
+//   - 422 means that the cost is above the burst, or a policy's weight above the limit, so waiting cannot help.
 //   - 403 means that a policy has denied the request.
 //   - 503 with Retry-After means that permitd or its policy is unavailable.
 //   - 500 is for a mistake, such as an empty user or a wrong token. It is logged, and FailOpen does not hide it.
@@ -87,7 +87,8 @@ func (l *Limiter) Refuse(w http.ResponseWriter, r *http.Request, err error) {
 	}
 	status := http.StatusInternalServerError
 	switch {
-	case p.Kind == client.KindDeniedByPolicy, p.Kind == client.KindCostExceedsBurst:
+	case p.Kind == client.KindDeniedByPolicy,
+		p.Kind == client.KindCostExceedsBurst, p.Kind == client.KindWeightExceedsLimit:
 		status = p.Status
 	// In none of these cases has the user called too often.
 	case errors.Is(err, client.ErrUnavailable), p.Cause == client.CauseRecovering, r.Context().Err() != nil:

@@ -140,6 +140,9 @@ func passOnADenial(s *site) {
 	upload.Call.Attributes = map[string]string{"bytes": "2000"}
 	s.send(0, upload).want(http.StatusOK)
 
+	upload.Call.Attributes = map[string]string{"bytes": "6000"}
+	s.send(0, upload).want(http.StatusUnprocessableEntity)
+
 	upload.Call.Attributes = map[string]string{"bytes": "many"}
 	if got := s.send(0, upload).want(http.StatusForbidden).Get("Retry-After"); got != "" {
 		s.Errorf("got Retry-After: %s, want none, since waiting cannot help", got)
