@@ -10,10 +10,10 @@ import (
 // back off.
 //
 // A semaphore with a budget or its own BackoffMax expects backoffs, and takes each one. Any other is a plain limit,
-// which may guard a provider, but may also be a lock or a waiting room. So it takes a backoff only if all of this holds:
+// which may guard a provider, but may also be a lock or a waiting room. So it takes a backoff only if:
 //
 //   - The program has asked for it. A proxy passes on each Retry-After, so one response would stop all its callers.
-//   - The holder is no guest, and the semaphore has neither tenants nor a policy. One visitor must not lock out the rest.
+//   - The holder is no guest, and the semaphore has neither tenants nor a policy. No visitor may lock out others.
 //   - No other semaphore of the lease expects it. A provider's 429 must not close a lock that the same lease holds.
 
 // backoffAt returns for how long the report u on the lease l closes sem. all are the semaphores of that lease.

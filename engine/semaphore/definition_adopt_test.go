@@ -490,7 +490,8 @@ func (m *adoptionModel) compareAdded(got *Named) {
 		m.added.Limit = 0
 	}
 	if got.Rates == nil && !rateInUse && m.now >= m.rateNamedAt+time.Minute {
-		m.added = Named{Limit: m.added.Limit, LimitOwner: m.added.LimitOwner} // If the bucket was not full, judgeGrant finds out.
+		// If the bucket was not full, judgeGrant finds out.
+		m.added = Named{Limit: m.added.Limit, LimitOwner: m.added.LimitOwner}
 	}
 	if m.added.Limit == 0 {
 		m.added.LimitOwner = ""

@@ -11,12 +11,12 @@ import (
 // are, so such names count as one group, login/*. The prefix may itself be a user, as in anna/search. So a group gets
 // its label only if a limiter has made one of its names, or once a sample finds groupNamesMin names in it.
 //
-// Groups come and go, and so do rates without a slash. Config.Semaphores limits the labels of one scrape, but Prometheus
-// keeps every series that it has ever seen. So both have an allowance of new labels, which is a token bucket.
+// Groups come and go, and so do rates without a slash. Config.Semaphores limits the labels of one scrape, but
+// Prometheus keeps every series that it has ever seen. So both have a token bucket for new labels, the allowance.
 //
-// A program with a few rates never uses up the allowance. Names such as login-anna do, and Track then gives each further
-// label to the name that is in trouble or the busiest. A name that has had a label within the last hour needs no new
-// one, so a quiet rate keeps its series although it is forgotten between its calls.
+// A program with a few rates never uses up the allowance. Names such as login-anna do, and Track then gives each
+// further label to the name that is in trouble or the busiest. A name that has had a label within the last hour needs
+// no new one, so a quiet rate keeps its series although it is forgotten between its calls.
 
 const (
 	// transientLabelsPerHour is the rate of the allowance, and also its burst. A label makes about 33 series.
