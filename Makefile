@@ -126,6 +126,7 @@ tidy: ## fail where go mod tidy would change something
 	$(GO) mod tidy -diff
 	$(GO) -C deploy/tests/check mod tidy -diff
 	$(GO) -C deploy/bench/peers/etcd mod tidy -diff
+	$(GO) -C deploy/bench/peers/web/httprate mod tidy -diff
 
 ##@ Parts of make release-check
 

@@ -37,6 +37,7 @@ var peerRows = []row{
 	{"fastapi", "a limited route, 50 connections, one Redis: FastAPI beside slowapi", (*bench).besideSlowAPI},
 	{"flask", "the same, Flask beside Flask-Limiter", (*bench).besideFlaskLimiter},
 	{"express", "the same, Express beside express-rate-limit", (*bench).besideExpressRateLimit},
+	{"nethttp", "the same, net/http beside go-chi/httprate", (*bench).besideHTTPRate},
 	{"etcd", "100 callers, fsync: three nodes beside etcd's mutex on three members", func(b *bench) { b.besideEtcd(0) }},
 	{"etcd2", "the same, with 2 ms to the nodes and between the members", func(b *bench) {
 		b.besideEtcd(2 * time.Millisecond)

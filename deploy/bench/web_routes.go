@@ -90,6 +90,18 @@ func (b *bench) failOpenInPython() {
 	b.note = fmt.Sprintf("%.0f and %.0f µs of CPU for each request", few, many)
 }
 
+func (b *bench) besideHTTPRate() {
+	ours := b.startWithPermitd(b.buildGoApp("nethttp"))
+	b.compareApps("httprate", ours, b.startWithPeer(b.buildGoApp("httprate"), "X-RateLimit-Remaining"))
+}
+
+// buildGoApp builds the application in this folder of peers/web.
+func (b *bench) buildGoApp(folder string) webCommand {
+	app := b.TempDir() + "/app"
+	b.command(b.inCheckout("deploy/bench/peers/web/"+folder), "go", "build", "-o", app, ".")
+	return func(port string) []string { return []string{app, port} }
+}
+
 // installPythonPeers installs the peers into a temporary directory. It returns a function that makes the command line
 // to run a module that can import them, the applications and the checkout's library.
 func (b *bench) installPythonPeers() func(moduleAndArgs ...string) []string {
@@ -107,7 +119,10 @@ func (b *bench) installPythonPeers() func(moduleAndArgs ...string) []string {
 
 // besideWebPeer compares permitd with the limiter named peer, which sends that header with each response.
 func (b *bench) besideWebPeer(peer, header string, command webCommand) {
-	ours, theirs := b.startWithPermitd(command), b.startWithPeer(command, header)
+	b.compareApps(peer, b.startWithPermitd(command), b.startWithPeer(command, header))
+}
+
+func (b *bench) compareApps(peer string, ours, theirs *webApp) {
 	b.alternateApps(ours, theirs)
 	b.report(ours.rate()/theirs.rate(), "x "+peer)
 	b.note = fmt.Sprintf("%.0f beside %.0f requests/s", ours.rate(), theirs.rate())
