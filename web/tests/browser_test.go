@@ -204,7 +204,7 @@ type browserTab struct {
 // browsersOwn are messages of the browser itself: a page has no icon, the API has refused something, a test has
 // asked for a missing page, or the server is gone.
 var browsersOwn = regexp.MustCompile(
-	`favicon.ico|/v1/|/docs/nope|WebSocket connection to|502 \(Bad Gateway\)|ERR_CONNECTION`)
+	`favicon.ico|/v1/|/nope|WebSocket connection to|502 \(Bad Gateway\)|ERR_CONNECTION`)
 
 // retryDuringShutdown is what the library logs if it reconnects to a restarting server before that has closed its port.
 const retryDuringShutdown = "permitd: draining: this server is shutting down; retry; retrying"
