@@ -3,6 +3,7 @@ package policies
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"runtime"
 	"slices"
 	"strings"
@@ -322,6 +323,39 @@ func TestAnAnswerThatIsTooHeavyIsAmongTheDenials(t *testing.T) {
 	want := []string{"above the cap: weight_exceeds_limit", "above the limit: weight_exceeds_limit"}
 	if !slices.Equal(got, want) {
 		t.Errorf("got the denials %q, want %q", got, want)
+	}
+}
+
+// The policy's weight 5 is above the cap of 4. A shadow's comparison and an evaluation must see that refusal too.
+func TestAnAnswerAboveACapIsRefusedForAShadowAndInAnEvaluation(t *testing.T) {
+	t.Parallel()
+	h, _ := newHost(t, Config{})
+	mustPut(t, h, "p", constantPolicy(5))
+	mustPut(t, h, "heavy", constantPolicy(6))
+	mustPut(t, h, "light", constantPolicy(4))
+	capped := func(shadow string) engine.Semaphore {
+		s := semaphoreWith("p", shadow)
+		s.Definition.ShareBy = "user"
+		s.Definition.ShareMax = 4
+		return s
+	}
+
+	for shadow, want := range map[string]map[string]uint64{"heavy": {}, "light": {WouldAllow: 1}} {
+		_, err := weigh(t, h, capped(shadow), engine.Acquire{}, 1)
+		testenv.NoError(t, err)
+		p, err := h.Get(t.Context(), shadow)
+		testenv.NoError(t, err)
+		if !maps.Equal(p.Differs, want) {
+			t.Errorf("the shadow %s has the differences %v, want %v", shadow, p.Differs, want)
+		}
+	}
+
+	s := capped("")
+	s.Definition.Policy.Timeout = 500 * time.Millisecond // An evaluation accepts no more.
+	outcomes, err := h.EvaluateSemaphore(t.Context(), s, [][]byte{constantPolicy(5)}, []Question{{}})
+	testenv.NoError(t, err)
+	if got := outcomes[0].Refused; !strings.HasPrefix(got, "weight_exceeds_limit") {
+		t.Errorf("the evaluation has the refusal %q, want weight_exceeds_limit", got)
 	}
 }
 

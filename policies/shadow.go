@@ -109,7 +109,7 @@ func (h *Host) askShadow(b engine.Binding, q *request, enforced Answer) {
 // refusal returns why the server would refuse the request if the policy b gave the answer a, or "". Beyond the checks
 // of the function refusal, it looks at the semaphore's slots, caps and budgets.
 func (s shadowed) refusal(b engine.Binding, q *request, a *Answer) string {
-	if text := refusal(q, a); text != "" || a.refuses() {
+	if text := refusal(q, a); text != "" || a.Decision == Denied || a.Decision == Failed {
 		return text
 	}
 	s.semaphore.Definition.Policy = b
