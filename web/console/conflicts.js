@@ -2,7 +2,7 @@
 // Pause, freeze, revoke, break, refill and top-up do not, so that nothing delays them in an incident.
 import {short} from "./decisions.js"
 import {api, at} from "./live.js"
-import {isRateLimit} from "./rates.js"
+import {limitMax} from "./rates.js"
 import {isList, policyNames, stepsOf} from "./steps.js"
 import {writeNames} from "./syntax.js"
 import {shorten} from "./ui.js"
@@ -74,13 +74,14 @@ function comparable({list, definition, declared, status, pause = status?.pause, 
   }
   return {
     ...definition,
-    limit: isRateLimit(definition) ? undefined : definition.limit,
+    limit: definition.limit < limitMax ? definition.limit : undefined,
     policy: comparableBinding(definition.policy),
     shadow: comparableBinding(definition.shadow),
     pause_reason: pause?.reason,
     "paused by": pause?.by,
     declared,
     template: status?.template,
+    "named by callers": status?.named,
   }
 }
 

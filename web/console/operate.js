@@ -2,7 +2,7 @@
 import {useState} from "preact/hooks"
 import {rebase, save, seenIn} from "./conflicts.js"
 import {api, at, heldSince, now} from "./live.js"
-import {isRateLimit} from "./rates.js"
+import {isRateLimit, limitMax} from "./rates.js"
 import {askToRemove, askToRemoveTemplate} from "./removal.js"
 import {toSemaphore} from "./route.js"
 import {amount, integer, isListed, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
@@ -273,22 +273,23 @@ function inheritBudgets(shares, before) {
 }
 
 // definition is what a form makes of the one before. A field that was emptied gets its default.
-function definition(fields, before) {
-  const d = {...before}
-  const budgets = writeBudgets(d)
+// After a conflict, present is later than the definition that the form has shown, and gets only the edits.
+function definition(fields, before, present) {
+  const edited = {...before}
+  const budgets = writeBudgets(edited)
   for (const [name, text] of editedFields(fields, before)) {
-    if (name in budgets) Object.assign(d, readBudgets(fields))
-    else d[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
+    if (name in budgets) Object.assign(edited, readBudgets(fields))
+    else edited[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
   }
-  if (before) inheritBudgets(d.share_budgets ?? {}, before.share_budgets ?? {})
-  if (d.slots || fields.limit === "") delete d.limit
-  return d
+  if (before) inheritBudgets(edited.share_budgets ?? {}, before.share_budgets ?? {})
+  const d = present ? rebase(before, edited, present) : edited
+  const isLimitImplied = d.slots || fields.limit === "" && d.limit === limitMax
+  return isLimitImplied ? {...d, limit: undefined} : d
 }
 
 // saveEdit sends nothing for an untouched form, since even an equal definition takes a semaphore out of its template.
-// After a conflict, seen has a later definition than the one that the form has shown.
 const saveEdit = (seen, fields, shown) =>
-  editedFields(fields, shown).length > 0 && save(seen, "PUT", rebase(shown, definition(fields, shown), seen.definition))
+  editedFields(fields, shown).length > 0 && save(seen, "PUT", definition(fields, shown, seen.definition))
 
 /**
  * TakesFromCallers warns that an edit declares a semaphore which neither an operator nor a template defines.

@@ -229,17 +229,19 @@ function Versions({policy}) {
 const lastUpload = signal() // what became of it
 
 // upload stores a module. A further version of a policy is stored inactive, so that an upload changes no decision.
-// shown is that policy as the page has it. The page may be behind, so only the server can say that a name is new.
-async function upload(file, name, shown) {
+// The page may be behind, so only the server can say that a name or a version is new.
+async function upload(file, name) {
   const done = result => lastUpload.value = {file: file.name, name, ...result}
   done({busy: true})
   try {
-    const before = shown ?? await read("policies", name).catch(error => {
+    const before = await read("policies", name).catch(error => {
       if (error.status !== 404) throw error
     })
     const policy = before ? await api("PUT", at("policies", name) + "&inactive=true", file)
       : await save({list: "policies", name}, "PUT", file)
-    done({policy, deleted: policy.warnings, version: policy.versions.find(v => !before?.versions.some(old => old.sha256 === v.sha256))})
+    // A colleague's version may have come in between, but this one is the latest.
+    const version = newestFirst(policy.versions).find(v => !before?.versions.some(old => old.sha256 === v.sha256))
+    done({policy, deleted: policy.warnings, version})
     if (route.value.page === "policies" && !route.value.name) location.hash = link("policies", name)
   } catch (error) {
     done({error})
@@ -258,12 +260,12 @@ function Upload({into, policies}) {
   const last = lastUpload.value
   const take = ([file]) => {
     if (!file) return
-    if (into) upload(file, into, policies.get(into))
+    if (into) upload(file, into)
     else setChosen(file)
   }
   const submit = event => {
     event.preventDefault()
-    upload(chosen, name, policies.get(name))
+    upload(chosen, name)
     setChosen(undefined) // A browser cannot read the file again once it has been rebuilt.
   }
   const choose = ({target}) => {

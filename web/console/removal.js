@@ -1,5 +1,5 @@
 // The dialogs that delete a semaphore or a template. Each reads who uses it now, and says what they will lose.
-import {read, readTemplates, save} from "./conflicts.js"
+import {read, readTemplates, save, saveOnce} from "./conflicts.js"
 import {inForce, lowestBudget} from "./limits.js"
 import {api, at} from "./live.js"
 import {link} from "./route.js"
@@ -62,7 +62,7 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
     danger: true,
     run: async (/** @type {{typed?: string}} */ {typed}) => {
       if (needsName && typed !== name) throw new Error(`That is not its name. It is ${name}`)
-      await save(seen, "DELETE", undefined, {query: breaks ? "&break=true" : ""})
+      await saveOnce(seen, "DELETE", undefined, {query: breaks ? "&break=true" : ""})
       location.hash = link("")
     },
   }

@@ -73,7 +73,7 @@ function Current() {
         <p class="answer"><${Answer} of=${s} leases=${leases} /></p>
       </div>
       ${may("operate") && html`<span class="actions">
-        <button onClick=${() => pause(s)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
+        <button onClick=${() => pause(stored)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
         ${!d.slots && html`<button onClick=${() => resize(stored)}>Resize…</button>`}
         <button onClick=${() => edit(stored)}>Edit…</button>
         ${mayUndeclare(stored) && html`<button onClick=${() => undeclare(stored)}>Undeclare…</button>`}
@@ -105,7 +105,7 @@ function Current() {
       ${isRate && history && html`<${History} of=${history} events=${events} semaphore=${s} />`}
       ${s.status.observed && html`<${Observed} of=${s.status.observed} told=${s.told} who="Tenant" />`}
       ${(d.budgets || d.share_budgets) && html`<${Budgets} of=${s} />`}
-      ${d.slots && html`<${NamedSlots} of=${s} leases=${[...state.leases.values()]} />`}
+      ${d.slots && html`<${NamedSlots} of=${stored} leases=${[...state.leases.values()]} />`}
       ${d.share_by && html`<${Tenants} of=${s} history=${history} />`}
       ${(!isRate || leases.length > 0) && html`<${Holders} of=${s} leases=${leases} usual=${history?.usual_hold_ms} />`}
       ${(!isRate || waiters.length > 0) && html`<${Line} waiters=${waiters} of=${s} />`}

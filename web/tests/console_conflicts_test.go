@@ -100,7 +100,9 @@ func TestNoChangeOfASemaphoreOrATemplateUndoesAColleaguesWork(t *testing.T) {
 	v.openDialog("Edit…")
 	s.mustRequest("PATCH", "semaphores/pool", "description=needed")
 	v.click("Delete this semaphore…")
-	v.confirmAfterConflict("Delete the semaphore", "description: none → needed")
+	v.click("Delete the semaphore")
+	v.waitForElementTexts(".refusal li", "description: none → needed")
+	v.submitDialog("Cancel")
 
 	s.mustRequest("POST", template+"/pause-all", "reason=release")
 	v.runActions(chromedp.Navigate(s.url + "/#/?template=job-*"))
@@ -111,6 +113,88 @@ func TestNoChangeOfASemaphoreOrATemplateUndoesAColleaguesWork(t *testing.T) {
 	v.waitForElementTexts(".refusal li", "pause_reason: release → incident")
 	v.submitDialog("Cancel")
 	expectParts(t, s.mustRequest("GET", template, ""), `"paused":true`)
+}
+
+// A template with only a rate has an implied limit, which must neither show nor replace a colleague's real limit.
+func TestAConflictOfARateKeepsTheColleaguesLimitAndIsInSightOnAPhone(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const template, rate = "templates/api-*", `{"budgets":{"requests":{"rate":"5/1s"}}}`
+	s.mustRequest("PUT", template, rate)
+	v := openTab(t, s.url+"/#/?template=api-*")
+	v.runActions(size(390))
+
+	v.openDialog("Edit the template…")
+	v.fillField("description", "mine")
+	s.mustRequest("PATCH", template, "limit=5")
+	v.click("Save the template")
+	v.waitForElementTexts(".refusal li", "limit: none → 5")
+	v.waitUntil(`(([dialog, refusal, footer]) => refusal.top >= dialog.top && refusal.bottom <= footer.top)(
+		["dialog", ".refusal", "dialog footer"].map(e => document.querySelector(e).getBoundingClientRect()))`)
+	v.screenshot("conflict-phone.png")
+	v.clickSelector(".refusal input")
+	v.submitDialog("Save the template")
+	expectParts(t, s.mustRequest("GET", template, ""), `"limit":5,`, `"description":"mine"`)
+
+	// The page adds the limit that callers have named to the definition. Nobody has changed that.
+	s.mustRequest("PUT", "semaphores/mail", rate)
+	s.mustRequest("POST", "semaphores/mail/acquire", "limit=2&ttl=1h")
+	s.mustRequest("PATCH", "semaphores/mail", "paused=true")
+	v.visit("/semaphores/mail")
+	v.openDialog("Resume grants")
+	s.mustRequest("PATCH", "semaphores/mail", "ttl=45s")
+	v.clickSelector("dialog .main")
+	v.waitForElementTexts(".refusal li", "ttl: 30s → 45s")
+}
+
+func TestNoDeletionUndoesAColleaguesWork(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.uploadVersions(2)
+	s.mustRequest("PUT", "semaphores/db", "limit=3")
+	s.mustRequest("PUT", "templates/job-*", "limit=1")
+	s.mustRequest("PUT", "semaphores/job-own", "limit=2")
+	s.mustRequest("POST", "semaphores/job-own/acquire", "ttl=1h")
+	v := openTab(t, s.url+"/#/semaphores/db")
+
+	v.openDialog("Undeclare…")
+	s.mustRequest("PATCH", "semaphores/db", "limit=4")
+	v.click("Undeclare it")
+	v.waitForElementTexts(".refusal li", "limit: 3 → 4")
+	v.submitDialog("Cancel")
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""), `"declared":true`)
+
+	// Both delete the same exception. A second deletion would lose what the dialog has promised to keep.
+	v.visit("/semaphores/job-own")
+	v.waitForText("Semaphores / job-own")
+	v.click("Edit…")
+	v.click("Delete this semaphore…")
+	v.waitForText("Holders, waiters and balances stay.")
+	s.mustRequest("DELETE", "semaphores/job-own", "")
+	v.click("Delete the semaphore")
+	v.waitForText("declared: true → false", "Cancel, and start again.")
+	v.submitDialog("Cancel")
+
+	v.visit("/?template=job-*")
+	v.click("Edit the template…")
+	v.click("Delete this template…")
+	v.waitForText("Nobody loses a lease.")
+	s.mustRequest("POST", "templates/job-*/pause-all", "")
+	v.click("Delete the template")
+	v.waitForText("paused: false → true", "deleting it ends the freeze")
+	v.clickSelector(".refusal input")
+	v.submitDialog("Delete the template")
+	v.waitForText("New template")
+
+	v.visit("/policies/gold")
+	v.openDialog("Delete…")
+	module, _ := constantPolicy(3)
+	s.mustRequest("PUT", "policies/gold?inactive=true", module)
+	v.click("Delete the policy")
+	v.waitForText("has changed gold meanwhile.", "This deletes the policy and its 2 versions.")
+	v.clickSelector(".refusal input")
+	v.submitDialog("Delete the policy")
+	v.waitForText("There is no policy yet")
 }
 
 func TestNoChangeOfAPolicyOrABindingUndoesAColleaguesWork(t *testing.T) {
@@ -183,17 +267,30 @@ func TestNoChangeOfAPolicyOrABindingUndoesAColleaguesWork(t *testing.T) {
 	first, _ := constantPolicy(3)
 	s.mustRequest("PUT", "policies/silver", first)
 	s.mustRequest("PUT", "semaphores/web", `{"limit":9,"policy":{"name":"silver","timeout":"500ms"}}`)
-	second, version := constantPolicy(4)
-	file := filepath.Join(t.TempDir(), "silver.wasm")
-	if err := os.WriteFile(file, []byte(second), 0o600); err != nil {
-		t.Fatal(err)
+	chooseModule := func(weight int64) (version string) {
+		module, version := constantPolicy(weight)
+		file := filepath.Join(t.TempDir(), "silver.wasm")
+		if err := os.WriteFile(file, []byte(module), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		v.runActions(chromedp.SetUploadFiles(chromedp.CSS(`[type="file"]`), []string{file}))
+		return version
 	}
-	v.runActions(chromedp.SetUploadFiles(chromedp.CSS(`[type="file"]`), []string{file}))
+	version := chooseModule(4)
 	v.click("Upload")
 	v.waitUntil(`location.hash === "#/policies/silver"`)
 	v.pressKey("p")
 	v.waitForText("silver " + version[:8] + " is stored, but not active")
 	s.assertDecisions(map[string]string{"web": "3"})
+
+	// A colleague's upload comes first. The page must not offer that version as the operator's own.
+	v.holdRequests(`request.method === "PUT"`)
+	version = chooseModule(5)
+	v.waitUntil("window.resume")
+	theirs, _ := constantPolicy(6)
+	s.mustRequest("PUT", "policies/silver", theirs)
+	v.waitUntil("!resume()")
+	v.waitForText("silver " + version[:8] + " is stored, but not active")
 }
 
 func TestARollbackPreselectsTheVersionThatWasActiveBefore(t *testing.T) {
