@@ -115,7 +115,7 @@ func (f *formerAmounts) has(name, amount string) bool {
 }
 
 // add enters an amount. If the list is full, it widens the entry with the most similar pattern instead. So api/anna
-// and api/bob become api/*, with any amount.
+// and api/bob become api/*, with any amount if theirs differ.
 func (f *formerAmounts) add(pattern, amount string) {
 	if len(f.List) < formerAmountsMax {
 		f.List = append(f.List, formerAmount{pattern, amount})
@@ -127,7 +127,10 @@ func (f *formerAmounts) add(pattern, amount string) {
 			nearest, longest = i, prefix
 		}
 	}
-	f.List[nearest] = formerAmount{strings.TrimRight(longest, "*") + "*", anyAmount}
+	if f.List[nearest].Amount != amount {
+		amount = anyAmount
+	}
+	f.List[nearest] = formerAmount{strings.TrimRight(longest, "*") + "*", amount}
 }
 
 func commonPrefix(a, b string) string {

@@ -101,6 +101,20 @@ func TestAFullListOfFormerAmountsForgetsNone(t *testing.T) {
 	}
 }
 
+// Say CI declares and deletes a lock for each branch. That must not exempt the costs of all names.
+func TestManyRemovedLimitsExemptNoCost(t *testing.T) {
+	t.Parallel()
+	w := newScriptRunner()
+	for i := range formerAmountsMax {
+		w.do(t, fmt.Sprintf("put branch-%d limit=1", i), fmt.Sprintf("delete branch-%d", i))
+	}
+	w.do(t, "put db limit=1", "delete db")
+
+	if !refusesAmount(t, w, "llm", "tokens") {
+		t.Errorf("the cost was accepted because of %v", w.formerAmounts.List[0])
+	}
+}
+
 // The model is the set of the requests that have been accepted once.
 func TestSimulationOfAmountsUnderChangingDefinitions(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
