@@ -890,6 +890,29 @@ def test_a_cell_that_runs_again_takes_its_own_key_over() -> None:
     third.release()
 
 
+def test_a_thread_of_a_pool_takes_over_only_the_key_of_the_same_job() -> None:
+    acquire = functools.partial(permits.acquire, "gpu", limit=2, key="job", wait=0)
+
+    def acquire_twice() -> permitd.Lease:
+        acquire()
+        return acquire()
+
+    # Each job has a context of its own, as under asyncio.to_thread or in a dependency of FastAPI.
+    with ThreadPoolExecutor(max_workers=1) as pool, pool.submit(contextvars.copy_context().run, acquire_twice).result():
+        second_job = pool.submit(contextvars.copy_context().run, acquire)
+        check.assertRaisesRegex(permitd.Problem, "key_in_use", second_job.result)
+
+
+def test_a_thread_does_not_take_over_a_key_that_it_has_handed_to_another() -> None:
+    acquire = functools.partial(permits.acquire, "gpu", limit=2, key="job", wait=0)
+    lease = acquire()
+    in_thread(lease.__enter__)
+
+    check.assertRaisesRegex(permitd.Problem, "key_in_use", acquire)
+
+    lease.release()
+
+
 async def test_a_blocking_call_takes_over_the_key_of_a_finished_task_only() -> None:
     async def cell(wait: int) -> permitd.Lease:
         return permits.acquire("gpu", limit=2, key="job", wait=wait)

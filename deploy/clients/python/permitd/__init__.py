@@ -20,7 +20,8 @@ acquire, consume and holding take these options. A duration is a number of secon
     also                   Permits of further semaphores for the same lease, by name.
     cost                   What the work is expected to use, by budget. Default: 1 of each.
     attributes             Strings that name the tenant, or that a policy reads.
-    key                    The idempotency key. A later call with the same key takes the request over.
+    key                    The idempotency key. A second acquire with the same key waits for the first.
+    take_over              Whether acquire takes its key over immediately instead.
     stay                   How long a refused request with a key stays in the queue, for programs that poll.
     place                  The field place of an earlier NoPermit, which gets that position back.
     supersede              The name of a group, whose older waiting requests this one ends.

@@ -15,12 +15,37 @@ NESTED_IN_MAX = 30  # So many ids fit into the 512 bytes of nested_in.
 _entered: ContextVar[tuple[weakref.ref["Block"], ...]] = ContextVar("permitd", default=())
 
 
+class _Job:
+    """Stands for what a thread does in one context. It notes that thread, because others may get a copy of the context."""
+
+    def __init__(self) -> None:
+        self.thread = threading.current_thread()
+
+
+_job: ContextVar[_Job | None] = ContextVar("permitd job", default=None)
+
+
 def current_owner() -> object:
     """Returns the running task, or else the thread. Under gevent, each greenlet has a thread object of its own."""
     try:
         return asyncio.current_task() or threading.current_thread()
     except RuntimeError:
         return threading.current_thread()
+
+
+def current_worker() -> object:
+    """Returns an object that is the same for two calls if the second would wait in vain for a lease of the first.
+
+    That is the thread, if it may run a notebook's cells. Any other thread may belong to a pool, which runs the jobs of
+    many callers, each in a context of its own. A lease may outlast the job that took it."""
+    thread = threading.current_thread()
+    if thread is threading.main_thread() or asyncio._get_running_loop():
+        return thread
+    job = _job.get()
+    if job is None or job.thread is not thread:
+        job = _Job()
+        _job.set(job)
+    return job
 
 
 def reuse_error(what: str) -> RuntimeError:
@@ -48,6 +73,8 @@ class Block:
             raise reuse_error("the lease was released")
         if not self.claim():
             raise reuse_error("another thread or task is using the lease")
+        if self.asked.worker:  # The lease may have been handed to this thread.
+            self.asked.worker = current_worker()
         outer = [block for block in _own_blocks() if block is not self]
         _entered.set(tuple(map(weakref.ref, [*outer, self][-BLOCKS_MAX:])))
 

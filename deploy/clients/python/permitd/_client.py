@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ._blocks import Block, note_nesting, reuse_error
+from ._blocks import Block, current_worker, note_nesting, reuse_error
 from ._channel import Channel, closed_error
 from ._clock import Duration, duration, seconds
 from ._dropped import DropWatch, Site, calling_site
@@ -390,6 +390,8 @@ class Client(_BaseClient):
         Temporary failures are tried again as long as the request may wait."""
         asked = self._ask("acquire", semaphore, request)
         asked.site = calling_site()
+        if asked.has_exclusive_key:
+            asked.worker = current_worker()
         note_nesting(asked, self._channel(background_loop()).scope)
         return self._call(asked, lambda channel: Lease(channel, asked))
 
