@@ -78,6 +78,7 @@ final class RuntimeCases {
         aLossIsSignalledAndThrown();
         onLostIsDoneOnceTheLeaseIsLost();
         aCallerOfOnLostSilencesNoOther();
+        anInterruptedHolderFreesItsKey();
         aCallbackCannotEndTheLeaseOfTheNextHolder();
         aHugeResponseIsCutOff();
         exceptionsCanBeMadeInTests();
