@@ -698,8 +698,7 @@ async def test_a_lost_lease_is_still_released_by_its_block():
     lease, async_lease = permits.acquire("a", limit=1, supersede="main"), await async_permits.acquire("b", limit=1, supersede="main")
     newer = [asyncio.create_task(async_permits.acquire(name, supersede="main", supersede_holders=True, wait=60)) for name in "ab"]
     await asyncio.to_thread(await_equal, "both are revoked", lambda: bool(lease.lost and async_lease.lost), True)
-    with check.assertRaisesRegex(permitd.LostError, "revoked"), lease:
-        pass
+    check.assertRaisesRegex(permitd.LostError, "revoked", lease.__enter__)
     with check.assertRaisesRegex(permitd.LostError, "revoked"):
         await async_lease.__aenter__()
     check.assertTrue(held_ids().isdisjoint({lease.id, async_lease.id}))

@@ -336,6 +336,8 @@ class Lease(_Held):
     def __enter__(self) -> Self:
         try:
             self._block.enter()
+            if self.lost:
+                self.release()  # This raises the loss. A revoked lease still has its permits.
         except BaseException:
             if self._block.claim():
                 self.mark_unfinished()
