@@ -9,12 +9,12 @@ import permitd
 class Interrupted(queue.SimpleQueue):
     def get(self):
         super().get()
-        permitd._client.SimpleQueue = queue.SimpleQueue
+        permitd._loop.SimpleQueue = queue.SimpleQueue
         raise KeyboardInterrupt
 
 
 client = permitd.Client(sys.argv[1])
-permitd._client.SimpleQueue = Interrupted
+permitd._loop.SimpleQueue = Interrupted
 try:
     client.acquire("gpu", limit=1)
 except KeyboardInterrupt:

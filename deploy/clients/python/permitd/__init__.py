@@ -46,10 +46,11 @@ Besides its methods, a lease has these attributes:
 
 from ._admission import Admission
 from ._asgi import ASGIMiddleware
-from ._client import AsyncClient, AsyncLease, Client, Lease
+from ._client import AsyncClient, Client
 from ._constants import ErrorKind, LossReason, WaitCause
 from ._django import DjangoMiddleware
 from ._holding import AsyncHolding, Holding
+from ._lease import AsyncLease, Lease
 from ._limiter import AsyncLimiter, Limiter
 from ._request import Balance, Consumed, ConsumeRequest, HeldBy, LostError, NoPermit, Permits, Problem, Request, Waiting
 from ._response import Refused

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
-from ._client import AMOUNT_MAX, AsyncLease, Lease
+from ._lease import AMOUNT_MAX, AsyncLease, Lease
 from ._loop import call_later
 from ._response import Refused, enforced_budgets, response_headers
 

@@ -23,12 +23,10 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from ._blocks import current_owner
-
-if TYPE_CHECKING:
-    from ._client import AsyncLease, Lease
+from ._lease import AsyncLease, Lease
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -159,7 +157,7 @@ class Holding:
     """Runs each `with` block, and each call of a function that it decorates, under a new lease. Any number of threads
     may use it at once, also nested. It raises what Client.acquire and Lease.release raise."""
 
-    def __init__(self, acquire: Callable[[], "Lease"]) -> None:
+    def __init__(self, acquire: Callable[[], Lease]) -> None:
         self._acquire = acquire
         self._leases: _Leases[Lease] = _Leases()
 
@@ -175,7 +173,7 @@ class Holding:
         return hold
 
     @_with_cell
-    def __enter__(self, *, cell: _Cell | None = None) -> "Lease":
+    def __enter__(self, *, cell: _Cell | None = None) -> Lease:
         lease = self._acquire()
         try:
             entered = lease.__enter__()
@@ -201,14 +199,14 @@ class Holding:
 class AsyncHolding:
     """Holding for `async with` and async def. Any number of tasks may use it at once, also nested."""
 
-    def __init__(self, acquire: Callable[[], Awaitable["AsyncLease"]]) -> None:
+    def __init__(self, acquire: Callable[[], Awaitable[AsyncLease]]) -> None:
         self._acquire = acquire
         self._leases: _Leases[AsyncLease] = _Leases()
 
-    async def _next_lease(self) -> "AsyncLease":
+    async def _next_lease(self) -> AsyncLease:
         """Calls acquire, which a subclass may have made an @asynccontextmanager or an async def."""
         result = self._acquire()
-        return cast("AsyncLease", result) if isinstance(result, AbstractAsyncContextManager) else await result
+        return cast(AsyncLease, result) if isinstance(result, AbstractAsyncContextManager) else await result
 
     def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorates an async def. Raises TypeError for other functions."""
@@ -222,7 +220,7 @@ class AsyncHolding:
         return hold
 
     @_with_cell
-    async def __aenter__(self, *, cell: _Cell | None = None) -> "AsyncLease":
+    async def __aenter__(self, *, cell: _Cell | None = None) -> AsyncLease:
         lease = await self._next_lease()
         entered = await lease.__aenter__()
         self._leases.put(cell, lease)

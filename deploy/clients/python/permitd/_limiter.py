@@ -19,10 +19,11 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from ._admission import REQUESTS, Admission, LeaseT, Permit, amount_of, ignore_settlement
 from ._channel import Channel, closed_error
-from ._client import AsyncClient, AsyncLease, Client, Lease, _wait
+from ._client import AsyncClient, Client
 from ._clock import Duration, now, seconds
+from ._lease import AsyncLease, Lease
 from ._log import warn
-from ._loop import background_loop, sleep
+from ._loop import background_loop, run_and_wait, sleep
 from ._refill import refill_operators_rate
 from ._request import Asked, Balance, Problem, Request, ask_like, balances
 from ._response import ADD_MIDDLEWARE, Refused, Response, current_response, response_headers
@@ -565,5 +566,5 @@ def _result_of(work: Coroutine[Any, Any, T]) -> T:
     async def run() -> None:
         results.append(await work)
 
-    _wait(run())
+    run_and_wait(run())
     return results[0]

@@ -22,6 +22,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from queue import SimpleQueue
 from types import BuiltinFunctionType
 from typing import Any
 
@@ -161,6 +162,34 @@ def background_loop() -> BackgroundLoop:
             if _loops.get(process) is not loop:
                 loop.call_soon_threadsafe(loop.stop)
     return _loops[process]
+
+
+def run_and_wait(work: Coroutine[Any, Any, None]) -> None:
+    """Waits until the background loop has done the work, which goes on after ^C. The locks of concurrent.futures would
+    not survive that."""
+    loop = background_loop()
+    if loop.is_current():
+        work.close()
+        raise RuntimeError("on_waiting must not call the client: it would wait for itself")
+    ended: SimpleQueue[BaseException | None] | GeventResult = GeventResult() if uses_gevent() else SimpleQueue()
+
+    def begin() -> None:
+        loop.create_task(work).add_done_callback(lambda task: ended.put(task.exception()))
+
+    loop.call_soon_threadsafe(begin)
+    if error := ended.get():
+        raise error
+
+
+def run_and_wait_if_possible(work: Coroutine[Any, Any, None]) -> None:
+    """Has the background loop do the work, and waits for it where that is possible. The collector runs finalizers in
+    any thread."""
+    if may_wait():
+        run_and_wait(work)
+    elif sys.is_finalizing():
+        work.close()
+    else:
+        asyncio.run_coroutine_threadsafe(work, background_loop())
 
 
 def run_briefly(work: Callable[[], Coroutine[Any, Any, None]], timeout: float) -> None:

@@ -17,7 +17,7 @@ from http.client import responses
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
-from ._client import AsyncLease, Lease
+from ._lease import AsyncLease, Lease
 
 if TYPE_CHECKING:
     from ._admission import Permit

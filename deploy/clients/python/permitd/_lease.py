@@ -1,0 +1,193 @@
+"""The leases that a program holds: Lease for threads, and AsyncLease for asyncio."""
+
+import asyncio
+import operator
+import sys
+from types import TracebackType
+
+from ._blocks import Block
+from ._channel import Channel
+from ._clock import Duration, duration, seconds
+from ._dropped import DropWatch
+from ._loop import run_and_wait_if_possible
+from ._request import Asked, Balance, LostError, Permits, balances, checked
+
+if sys.version_info >= (3, 11):
+    from typing import Self
+else:
+    from typing_extensions import Self
+
+AMOUNT_MAX = 2**53  # of a budget
+
+
+class _Held:
+    """What both kinds of leases have."""
+
+    def __init__(self, channel: Channel, asked: Asked) -> None:
+        self._channel = channel
+        self._asked = asked
+        self._block = Block(asked, channel.scope)
+        asked.drop_watch = DropWatch(self, asked.semaphore, asked.site)
+        grant = asked.grant
+        self.id: str = grant["id"]
+        self.permits = [
+            Permits(p["semaphore"], p["requested"], p["weight"], p["slots"], p.get("slot_names", []), p.get("cost", {}))
+            for p in grant["permits"]
+        ]
+        named = next(p for p in self.permits if p.semaphore == asked.semaphore)
+        self.slots = named.slots  # the numbers of its permits, from 0
+        self.slot_names = named.slot_names  # their names, if the semaphore names its slots
+        self.cost = named.cost  # what was charged, by budget
+        self.fence: int = grant["fence"]  # larger than that of every earlier grant: a fencing token
+        self.holder: str = grant["holder"]
+        self.over_limit: bool = grant.get("over_limit", False)  # a semaphore that only observes would have held it back
+
+    @property
+    def budgets(self) -> dict[str, Balance]:
+        """What remained of each budget after the grant."""
+        return balances(self._asked.grant)
+
+    @property
+    def lost(self) -> LostError | None:
+        """Why the lease ended without release, if it did."""
+        return self._asked.lost
+
+    def validity(self) -> float:
+        """For how many seconds the lease can still be trusted without a renewal. 0: it is over."""
+        return self._asked.validity()
+
+    def check(self) -> None:
+        """Raises LostError if the lease cannot be trusted any more. Call it between the steps of long work."""
+        if not self.validity():
+            raise self.lost or LostError("released" if self._asked.releasing else "expired")
+
+    def settle(self, /, **used: int) -> None:
+        """Notes what the work really used, by budget: whole numbers from 0 to 2**53. The release refunds or charges the difference
+        from the cost, so a call after it raises RuntimeError. The last amount for each budget counts."""
+        if any(isinstance(amount, bool) for amount in used.values()):
+            raise TypeError("settle takes whole numbers, not True or False")
+        used = {name: operator.index(amount) for name, amount in used.items()}
+        for name, amount in used.items():
+            if not 0 <= amount <= AMOUNT_MAX:
+                raise ValueError(f"{name} must be between 0 and 2**53, not {amount}")
+        self._note(used=self._asked.settlement.get("used", {}) | used)
+
+    def backoff(self, pause: Duration) -> None:
+        """Notes that the semaphore should grant nothing for so long after the release, up to its backoff_max: after a 429, say."""
+        if seconds(pause) < 0:
+            raise ValueError(f"a backoff must not be negative: {pause!r}")
+        self._note(backoff=duration(seconds(pause)))
+
+    def mark_unfinished(self) -> None:
+        """Notes that the work has failed, as an exception in the lease's block does. After the release, another call with
+        the same key then gets a new lease instead of lease_released."""
+        if not self._asked.releasing:
+            self._asked.unfinished = True
+
+    def _note(self, **fields: object) -> None:
+        # A limiter releases through the channel, which leaves the block alone. The program cannot foresee that, or a loss.
+        if self._block.released and not self.lost:
+            raise RuntimeError("the lease was released already: call settle and backoff before the release, inside the `with` block")
+        self._asked.settlement = checked(self._asked.settlement | fields)  # replaced whole: another thread may be sending it
+
+    def _abandon(self) -> None:
+        """Makes sure of the release when entering or leaving the block has raised, as a signal handler can anywhere."""
+        self._block.released = True
+        self._asked.on_lost = None
+        self._channel.release_soon(self._asked)
+
+
+class AsyncLease(_Held):
+    """A grant that is kept alive until it is released. If it is lost, `async with` cancels its block, and raises LostError."""
+
+    def __init__(self, channel: Channel, asked: Asked) -> None:
+        super().__init__(channel, asked)
+        self._interrupted = False
+
+    async def release(self) -> None:
+        """Gives the permits back and waits until the server has confirmed it. Raises TimeoutError if that takes more than five seconds,
+        and LostError if the lease was lost before: the work was not protected until its end."""
+        self._block.released = True
+        if self._channel.inherited:
+            return
+        release, loop = self._channel.release(self._asked), self._channel.loop
+        if loop.is_running() and loop is not asyncio.get_running_loop():
+            await asyncio.shield(asyncio.wrap_future(asyncio.run_coroutine_threadsafe(release, loop)))
+        else:
+            await release
+
+    async def __aenter__(self) -> Self:
+        try:
+            self._block.enter()
+            task = asyncio.current_task()
+        except BaseException:
+            if self._block.claim():
+                self.mark_unfinished()
+                self._abandon()
+            raise
+        assert task is not None
+        self._task = self._asked.task = task
+        if sys.version_info >= (3, 11):
+            self._asked.cancels_before = task.cancelling()
+        if self.lost:
+            await self.release()  # which raises it; a revoked lease still has its permits
+        self._asked.on_lost = self._interrupt
+        return self
+
+    def _interrupt(self) -> None:
+        self._interrupted = True
+        self._task.cancel()
+
+    def _undo_interrupt(self) -> bool:
+        """Returns whether nobody else has cancelled the block."""
+        if sys.version_info >= (3, 11):
+            return self._task.uncancel() <= self._asked.cancels_before
+        else:
+            return True  # there is no way to tell
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._asked.on_lost = None
+        if kind:
+            self.mark_unfinished()
+        if self._interrupted and self._undo_interrupt() and kind is asyncio.CancelledError:
+            error = None
+        try:
+            await self.release()
+        except BaseException as failure:
+            self._abandon()
+            if error is None or not isinstance(failure, LostError | TimeoutError):
+                raise
+
+
+class Lease(_Held):
+    """A grant that is kept alive until it is released, at the end of its `with` block for instance."""
+
+    def release(self) -> None:
+        """Gives the permits back and waits until the server has confirmed it. Raises TimeoutError if that takes more than five seconds,
+        and LostError if the lease was lost before: the work was not protected until its end. A finalizer may call it. If
+        that runs in a thread of the library, the release goes on in the background, and raises nothing."""
+        self._block.released = True
+        if not self._channel.inherited:
+            run_and_wait_if_possible(self._channel.release(self._asked))
+
+    def __enter__(self) -> Self:
+        try:
+            self._block.enter()
+            if self.lost:
+                self.release()  # This raises the loss. A revoked lease still has its permits.
+        except BaseException:
+            if self._block.claim():
+                self.mark_unfinished()
+                self._abandon()
+            raise
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        try:
+            if kind:
+                self.mark_unfinished()
+            self.release()
+        except BaseException as failure:
+            self._abandon()
+            if error is None or not isinstance(failure, LostError | TimeoutError):
+                raise
