@@ -16,7 +16,11 @@ import (
 const jvmWarmUp = 25 * time.Second
 
 // javaLoad is what the threads of Driver.java do.
-type javaLoad struct{ callers, semaphores, permits, holdMillis int }
+type javaLoad struct {
+	callers, semaphores, permits, holdMillis int
+	// releasesAsync says that a caller goes on without waiting for its release.
+	releasesAsync bool
+}
 
 func (b *bench) javaUncontended(nodes int) {
 	ours, theirs := b.besideRedisson(nodes, javaLoad{callers: callers, semaphores: callers, permits: 1})
@@ -38,6 +42,18 @@ func (b *bench) javaLone(nodes int) {
 	b.note = fmt.Sprintf("%v beside %v", ours.medians.quantile(0.5), theirs.medians.quantile(0.5))
 }
 
+// javaLoneAsync compares a lone thread that waits for no release.
+//
+// Redisson sends each command over any connection of a pool, so an acquire can overtake the release before it. With one
+// permit, that acquire would subscribe and wait, which permitd's ordered connection never needs. So the semaphore has
+// permits to spare. Both sides flush each write before they answer, and a turn ends only when all its releases are
+// confirmed.
+func (b *bench) javaLoneAsync() {
+	ours, theirs := b.besideRedisson(1, javaLoad{callers: 1, semaphores: 1, permits: 100, releasesAsync: true})
+	b.report(ours.rate()/theirs.rate(), "x Redisson")
+	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s", ours.rate(), theirs.rate())
+}
+
 // besideRedisson runs the same load through the Java client and through RPermitExpirableSemaphore, each in a JVM of its
 // own.
 func (b *bench) besideRedisson(nodes int, load javaLoad) (ours, theirs sample) {
@@ -53,7 +69,7 @@ func (b *bench) javaDriver(load javaLoad) func(url string) *driver {
 	return func(url string) *driver {
 		d := b.startDriver("java", "-cp", classPath, filepath.Join(dir, "Driver.java"), url,
 			strconv.Itoa(load.callers), strconv.Itoa(load.semaphores),
-			strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis))
+			strconv.Itoa(load.permits), strconv.Itoa(load.holdMillis), strconv.FormatBool(!load.releasesAsync))
 		b.runTurn(d, jvmWarmUp, &sample{})
 		return d
 	}

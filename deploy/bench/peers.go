@@ -25,6 +25,7 @@ var peerRows = []row{
 	{"redisson10-single", "the same on one node", func(b *bench) { b.javaContended(1) }},
 	{"redisson1", "three nodes, a lone thread's pair, p50", func(b *bench) { b.javaLone(3) }},
 	{"redisson1-single", "the same on one node", func(b *bench) { b.javaLone(1) }},
+	{"redisson1-async", "one node, a lone thread that waits for no release, on both sides", (*bench).javaLoneAsync},
 	{"redispy", "Python asyncio, 100 tasks, fsync: three nodes beside redis-py's Lock on one", func(b *bench) {
 		b.pythonUncontended(3)
 	}},

@@ -1,8 +1,12 @@
+import io.github.permitd.Lease;
 import io.github.permitd.Permitd;
 import io.github.permitd.RemoteSemaphore;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Queue;
 import java.util.Scanner;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
@@ -18,16 +22,23 @@ import org.redisson.config.Config;
  * Acquires and releases with Redisson or with permitd's Java client, both with their default
  * settings. The arguments are an http:// URL, a redis:// URL or a list of Sentinels, then the
  * numbers of callers, of semaphores and of permits in each, and the milliseconds for which a permit
- * is held. Input and output are those of deploy/bench/driver, followed by the p99 of a pair. The
- * input "pause" and a number of milliseconds measures a failover instead.
+ * is held. The last argument says whether a caller waits for its release, or only the end of a turn
+ * does. Input and output are those of deploy/bench/driver, followed by the p99 of a pair. The input
+ * "pause" and a number of milliseconds measures a failover instead.
  */
 public final class Driver {
   private interface Semaphore {
     AutoCloseable acquire() throws InterruptedException;
   }
 
+  /** The releases of this turn for which no caller has waited. */
+  private static final Queue<CompletionStage<Void>> UNAWAITED = new ConcurrentLinkedQueue<>();
+
+  private static boolean awaitsReleases;
+
   public static void main(String[] args) {
     try {
+      awaitsReleases = Boolean.parseBoolean(args[5]);
       int count = Integer.parseInt(args[2]);
       int permits = Integer.parseInt(args[3]);
       Function<String, Semaphore> declare =
@@ -54,7 +65,7 @@ public final class Driver {
       semaphore.trySetPermits(permits);
       return () -> {
         String id = semaphore.acquire(30, TimeUnit.SECONDS);
-        return () -> semaphore.release(id);
+        return awaitsReleases ? () -> semaphore.release(id) : () -> UNAWAITED.add(semaphore.releaseAsync(id));
       };
     };
   }
@@ -64,7 +75,10 @@ public final class Driver {
     return name -> {
       RemoteSemaphore semaphore = client.semaphore(name);
       semaphore.trySetPermits(permits);
-      return semaphore::acquire;
+      return () -> {
+        Lease lease = semaphore.acquire();
+        return awaitsReleases ? lease : () -> UNAWAITED.add(lease.releaseAsync());
+      };
     };
   }
 
@@ -83,6 +97,9 @@ public final class Driver {
       List<Long> all = new ArrayList<>();
       for (Future<List<Long>> result : results) {
         all.addAll(result.get());
+      }
+      while (!UNAWAITED.isEmpty()) {
+        UNAWAITED.remove().toCompletableFuture().join();
       }
       double seconds = (System.nanoTime() - began) / 1e9;
       all.sort(null);
