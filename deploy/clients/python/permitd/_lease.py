@@ -116,6 +116,19 @@ class AsyncLease(_Held):
         else:
             await release
 
+    def release_nowait(self) -> None:
+        """Sends the release, and does not wait for the server. Closing the client waits for it, and so does the end of
+        asyncio.run. Raises LostError if the lease is known to be lost."""
+        self._block.released = True
+        if self._channel.inherited:
+            return
+        if self._channel.loop is asyncio.get_running_loop():
+            self._channel.begin_release(self._asked)
+        else:
+            self._channel.release_soon(self._asked)
+        if self.lost:
+            raise self.lost
+
     async def __aenter__(self) -> Self:
         try:
             self._block.enter()
@@ -169,6 +182,21 @@ class Lease(_Held):
         self._block.released = True
         if not self._channel.inherited:
             run_and_wait_if_possible(self._channel.release(self._asked))
+
+    def release_nowait(self) -> None:
+        """Sends the release, and does not wait for the server. Closing the client waits for it, and the program's exit
+        waits up to a second. Raises LostError if the lease is known to be lost."""
+
+        async def send() -> None:
+            self._channel.begin_release(self._asked)
+
+        self._block.released = True
+        if self._channel.inherited:
+            return
+        # This waits for the background loop, because a child of multiprocessing exits without calling atexit's handlers.
+        run_and_wait_if_possible(send())
+        if self.lost:
+            raise self.lost
 
     def __enter__(self) -> Self:
         try:

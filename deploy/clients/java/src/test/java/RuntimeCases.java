@@ -479,7 +479,8 @@ final class RuntimeCases {
         Lease old = s.acquire(ONE.key("job"));
         CompletableFuture<Void> callback = old.onLost().thenRun(old::close);
 
-        try (Lease next = connect(URL).semaphore("takeover").acquire(ONE.key("job").takeOver())) {
+        try (Lease next =
+                connect(URL).semaphore("takeover").acquire(ONE.key("job").takeOver())) {
             thrown(ExecutionException.class, callback::get);
 
             assert s.tryAcquire().isEmpty() : "got a free permit, want it held by " + next;

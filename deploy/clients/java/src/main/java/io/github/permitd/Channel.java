@@ -55,6 +55,7 @@ final class Channel implements Liveness.Traffic {
     private final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     private final Map<String, Grant> grantsById = new HashMap<>();
     private final CompletableFuture<Void> closed = new CompletableFuture<>();
+    private final ExitHook exitHook = new ExitHook();
     private State state = State.ACCEPTING;
     private double lastBusyAt;
     private double closeDeadline;
@@ -76,6 +77,7 @@ final class Channel implements Liveness.Traffic {
         leaderClock = new LeaderClock(loop);
         Threads.countClient(1);
         closed.thenRun(() -> Threads.countClient(-1));
+        closed.thenRun(exitHook::remove);
     }
 
     /**
@@ -378,6 +380,10 @@ final class Channel implements Liveness.Traffic {
     }
 
     // All waiters and grants share the following parts.
+
+    ExitHook exitHook() {
+        return exitHook;
+    }
 
     EventLoop loop() {
         return loop;

@@ -158,6 +158,12 @@ final class Grant {
         return releaseOutcome;
     }
 
+    /** Is {@link #release} for a program that may exit without waiting for the outcome. */
+    CompletableFuture<Void> releaseBeforeExit() {
+        channel.exitHook().add(release());
+        return releaseOutcome;
+    }
+
     /** Gives back a lease that the program has never received, and has its grant undone if that is possible. */
     void releaseUnused() {
         unused = true;

@@ -204,9 +204,12 @@ public final class Lease implements AutoCloseable {
         return shrunk;
     }
 
-    /** {@link #close} without blocking. Cancelling the future does not stop the release. */
+    /**
+     * {@link #close} without blocking. Cancelling the future does not stop the release, and the JVM's exit waits up to
+     * 5 s for it.
+     */
     public CompletableFuture<Void> releaseAsync() {
-        return grant.release().whenCompleteAsync((done, error) -> {}, Futures.POOL);
+        return grant.releaseBeforeExit().whenCompleteAsync((done, error) -> {}, Futures.POOL);
     }
 
     void releaseUnused() {

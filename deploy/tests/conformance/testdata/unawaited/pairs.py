@@ -1,0 +1,32 @@
+"""Takes the only permit of gpu twice, waits for neither release, and exits. The argument says how it runs."""
+
+import asyncio
+import multiprocessing
+import sys
+
+import permitd
+
+
+def blocking() -> None:
+    client = permitd.Client()
+    for _ in range(2):
+        client.acquire("gpu", limit=1, wait=0, ttl="1h").release_nowait()
+
+
+async def in_task() -> None:
+    client = permitd.AsyncClient()
+    for _ in range(2):
+        lease = await client.acquire("gpu", limit=1, wait=0, ttl="1h")
+        lease.release_nowait()
+
+
+match sys.argv[1]:
+    case "blocking":
+        blocking()
+    case "asyncio":
+        asyncio.run(in_task())
+    case "child":
+        child = multiprocessing.get_context("fork").Process(target=blocking)
+        child.start()
+        child.join()
+        sys.exit(child.exitcode)
