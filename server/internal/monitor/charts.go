@@ -140,7 +140,7 @@ const SamplesOfUse = 6
 
 // SamplesOf returns the chart of s, oldest sample first. If s has no chart, it returns one sample of its present state.
 func (m *Monitor) SamplesOf(s *engine.Semaphore) []Sample {
-	if samples := m.currentCharts().samples(s.Name, SamplesMax); len(samples) > 0 {
+	if samples := m.charts.Load().samples(s.Name, SamplesMax); len(samples) > 0 {
 		return samples
 	}
 	return []Sample{{Tick: Tick{At: time.Now()}, Measures: measuresOf(s)}}
@@ -156,15 +156,9 @@ func measuresOf(s *engine.Semaphore) Measures {
 	}
 }
 
-func (m *Monitor) currentCharts() *charts {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return new(m.charts)
-}
-
 // RecentGrants returns the grants of the last 30 s, of the semaphores that have a chart.
 func (m *Monitor) RecentGrants() map[string]int32 {
-	charts := m.currentCharts()
+	charts := m.charts.Load()
 	grants := make(map[string]int32, len(charts.byName))
 	for name := range charts.byName {
 		for _, v := range charts.samples(name, SamplesOfUse) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -13,7 +14,7 @@ import (
 // by share (tenant) for the last few minutes.
 
 const (
-	// totalsPeriod is the period of the totals by share. Monitor.totals has the previous period, then the present one.
+	// totalsPeriod is the period of the totals by share.
 	totalsPeriod = 5 * time.Minute
 	// totalsShares is how many shares of one semaphore have totals in a period. Further ones count as _other.
 	totalsShares = 2000
@@ -49,6 +50,50 @@ func (cs Costs) plus(budget string, amount float64) Costs {
 		return cs
 	}
 	return append(cs, Cost{budget, amount})
+}
+
+// shareCosts has the tenants' costs of the last one or two periods. It is safe for concurrent use.
+type shareCosts struct {
+	mu                sync.Mutex
+	previous, current shareTotals
+}
+
+func newShareCosts(now time.Time) *shareCosts {
+	return &shareCosts{previous: newShareTotals(now), current: newShareTotals(now)}
+}
+
+func (sc *shareCosts) add(name, share string, cost map[string]int64) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.current.add(name, share, cost)
+}
+
+// rotate begins a new period if it is time.
+func (sc *shareCosts) rotate(now time.Time) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if now.Sub(sc.current.since) >= totalsPeriod {
+		sc.previous = sc.current
+		sc.current = newShareTotals(now)
+	}
+}
+
+// of returns the costs of a semaphore in both periods, by share and budget.
+func (sc *shareCosts) of(name string) (totals map[string]map[string]float64, since time.Time) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	totals = map[string]map[string]float64{}
+	for _, period := range []shareTotals{sc.previous, sc.current} {
+		for share, costs := range period.costs[name] {
+			if totals[share] == nil {
+				totals[share] = map[string]float64{}
+			}
+			for _, c := range costs {
+				totals[share][c.Budget] += c.Amount
+			}
+		}
+	}
+	return totals, sc.previous.since
 }
 
 // shareTotals is the cost of one period.
@@ -88,15 +133,22 @@ func (t *shareTotals) add(name, share string, cost map[string]int64) {
 
 // Spent implements engine.CostMeter.
 func (m meter) Spent(s semaphore.Spending) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	t := m.labelledTally(s.Semaphore) // The tally has the counters for the metrics.
-	a := m.active[s.Semaphore]        // The activity becomes the next point of the charts.
+	m.events.addCost(m.naming, s)
+	if s.Share != "" && len(s.Cost) > 0 {
+		m.shareCosts.add(s.Semaphore, s.Share, s.Cost)
+	}
+}
+
+func (ec *eventCounts) addCost(n naming, s semaphore.Spending) {
+	ec.mu.Lock()
+	defer ec.mu.Unlock()
+	t := ec.labelledTally(n, s.Semaphore) // The tally has the counters for the metrics.
+	a := ec.active[s.Semaphore]           // The activity becomes the next point of the charts.
 	// A semaphore without a label is counted under _other. Such semaphores could have any number of budget names, each
 	// a time series, so their budgets are labelled _other too.
 	isOther := t == nil
 	if isOther {
-		t = m.groups[otherSemaphores]
+		t = ec.groups[otherSemaphores]
 	}
 	budgetLabel := func(budget string) string {
 		if isOther {
@@ -104,49 +156,30 @@ func (m meter) Spent(s semaphore.Spending) {
 		}
 		return budget
 	}
-	for budget, n := range s.Uncharged {
-		t[series{unchargedTotal, budgetLabel(budget)}] += float64(n)
+	for budget, amount := range s.Uncharged {
+		t[series{unchargedTotal, budgetLabel(budget)}] += float64(amount)
 	}
-	for budget, n := range s.Cost {
-		t[series{costTotal, budgetLabel(budget)}] += float64(n)
+	for budget, amount := range s.Cost {
+		t[series{costTotal, budgetLabel(budget)}] += float64(amount)
 		t[series{unchargedTotal, budgetLabel(budget)}] += 0 // Start at 0, or a rate would miss the first increase.
 		if s.OverLimit {
-			t[series{overCostTotal, budgetLabel(budget)}] += float64(n)
+			t[series{overCostTotal, budgetLabel(budget)}] += float64(amount)
 		}
-		a.cost = a.cost.plus(budget, float64(n))
+		a.cost = a.cost.plus(budget, float64(amount))
 	}
-	m.active[s.Semaphore] = a
-	if s.Share != "" && len(s.Cost) > 0 {
-		m.totals[1].add(s.Semaphore, s.Share, s.Cost)
-	}
-}
-
-// rotateTotals begins a new period if it is time. The caller must hold mu.
-func (m *Monitor) rotateTotals(now time.Time) {
-	if now.Sub(m.totals[1].since) >= totalsPeriod {
-		m.totals = [2]shareTotals{m.totals[1], newShareTotals(now)}
-	}
+	ec.active[s.Semaphore] = a
 }
 
 // CostByShare returns the costs of a semaphore in the last 5 to 10 minutes, by share and budget. It keeps the top
 // semaphore.SharesListed shares, ranked by the largest fraction that a share has of any budget's total cost.
 func (m *Monitor) CostByShare(name string) (totals map[string]map[string]float64, since time.Time) {
-	totals = map[string]map[string]float64{}
+	totals, since = m.shareCosts.of(name)
 	byBudget := map[string]float64{}
-	m.mu.Lock()
-	since = m.totals[0].since
-	for _, period := range m.totals {
-		for share, costs := range period.costs[name] {
-			if totals[share] == nil {
-				totals[share] = map[string]float64{}
-			}
-			for _, c := range costs {
-				totals[share][c.Budget] += c.Amount
-				byBudget[c.Budget] += c.Amount
-			}
+	for _, costs := range totals {
+		for budget, amount := range costs {
+			byBudget[budget] += amount
 		}
 	}
-	m.mu.Unlock()
 	fractions := map[string]float64{}
 	for share, costs := range totals {
 		for budget, amount := range costs {

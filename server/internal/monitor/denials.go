@@ -39,7 +39,7 @@ type outcomes struct {
 func (d *Denials) Sample(m *Monitor) {
 	now := time.Now()
 	next := map[string]outcomes{}
-	for label, t := range m.counts() {
+	for label, t := range m.events.snapshot() {
 		o := d.outcomesOf(label)
 		denied := t.acquires(policies.ErrDenied.Kind, policies.ErrFailed.Kind,
 			semaphore.ErrWeight.Kind, semaphore.ErrCost.Kind)

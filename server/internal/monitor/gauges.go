@@ -181,7 +181,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 			counter(policySeconds, p.Time.Seconds(), name)
 		}
 	}
-	for label, t := range m.counts() {
+	for label, t := range m.events.snapshot() {
 		for series, n := range t {
 			counter(series.desc, n, label, series.label)
 		}
@@ -197,7 +197,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *Monitor) collectSemaphores(gauge func(*prometheus.Desc, float64, ...string)) {
-	labels := m.labelled()
+	labels := m.events.labelled()
 	sums := map[string]*gaugeSums{}
 	err := m.EachSemaphore(func(v *engine.Semaphore) {
 		label := cmp.Or(v.Template, otherSemaphores)

@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -77,35 +78,14 @@ type Monitor struct {
 	elected *prometheus.CounterVec
 	commits prometheus.Histogram
 
-	// sampling is held by Track, which builds the next charts without mu.
+	// Each of the following parts is safe for concurrent use, and calls no other part.
+	events     *eventCounts
+	shareCosts *shareCosts
+	expiries   expiries
+	charts     atomic.Pointer[charts]
+
+	// sampling lets one call of Track run at a time.
 	sampling sync.Mutex
-
-	// mu guards what follows.
-	mu sync.Mutex
-	// tallies counts for the semaphores that have a label of their own, and for the groups of personal names.
-	tallies tallies
-	// groups counts for the templates and for _other.
-	groups tallies
-	// transients limits the new labels of names that come and go.
-	transients transients
-	// active has what each semaphore did since activeSince, which is the time of the last sample or election.
-	active      map[string]activity
-	activeSince time.Time
-	charts      charts
-	// expired counts the leases that have expired since the last call of TakeExpired, by semaphore.
-	expired map[string]int
-	// totals has the tenants' costs in the previous period and the present one.
-	totals [2]shareTotals
-}
-
-// tally has all counters with the same value of the label "semaphore". They are not in a CounterVec, because deleting a
-// label there searches all series under a lock that the leader needs.
-type tally map[series]float64
-
-// series identifies a counter within a tally, by its metric and the value of its second label, such as "outcome".
-type series struct {
-	desc  *prometheus.Desc
-	label string
 }
 
 var (
@@ -118,31 +98,11 @@ var (
 	lostTotal = desc("leases_lost_total", "Leases that ended without a release, by reason.", "semaphore", "reason")
 )
 
-type tallies map[string]tally
-
-// tallyOf returns the tally of a label, and creates it if there is none.
-func (ts tallies) tallyOf(label string) tally {
-	if ts[label] == nil {
-		// The counters start at 0, or a rate would miss their first increase.
-		ts[label] = tally{
-			{acquiresTotal, "granted"}: 0, {acquiresTotal, kindNoPermit}: 0, {lostTotal, semaphore.EndExpired}: 0,
-		}
-	}
-	return ts[label]
-}
-
 // New returns a Monitor. Until Attach is called, only its Meter may be used.
 func New(cfg Config) *Monitor {
 	cfg.Semaphores = max(0, cmp.Or(cfg.Semaphores, defaultLabelledSemaphores))
-	m := &Monitor{
-		cfg:     cfg,
-		tallies: tallies{},
-		groups:  tallies{},
-		active:  map[string]activity{},
-		expired: map[string]int{},
-	}
-	m.transients = transients{allowance: transientLabelsPerHour, labelledAt: map[string]time.Time{}}
-	m.totals = [2]shareTotals{newShareTotals(time.Now()), newShareTotals(time.Now())}
+	m := &Monitor{cfg: cfg, events: newEventCounts(cfg.Semaphores), shareCosts: newShareCosts(time.Now())}
+	m.charts.Store(&charts{})
 	m.releases = counters("releases_total",
 		"Leases that ended, by reason: released, expired, broken, deleted, or uncollected if no poller came for the lease.",
 		"reason")
@@ -164,7 +124,6 @@ func New(cfg Config) *Monitor {
 		ConstLabels: prometheus.Labels{"version": cfg.Version, "goversion": runtime.Version()},
 	})
 	build.Set(1)
-	m.groups.tallyOf(otherSemaphores)
 	// The counters start at 0, or a rate would miss their first increase.
 	ends := []string{semaphore.EndReleased, semaphore.EndExpired, semaphore.EndBroken, semaphore.EndDeleted}
 	for _, reason := range ends {
@@ -199,19 +158,37 @@ func (m *Monitor) Attach(ctx context.Context, sources Sources) {
 
 // Meter returns what the engine reports to.
 func (m *Monitor) Meter() engine.Meter {
-	return meter{Monitor: m, kindOf: func(string) semaphore.NameKind { return semaphore.NameLasting }}
+	return meter{m, naming{kindOf: func(string) semaphore.NameKind { return semaphore.NameLasting }}}
 }
 
 // ServeHTTP answers a scrape.
 func (m *Monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.handler.ServeHTTP(w, r) }
 
 // TakeExpired returns how many leases of each semaphore expired since the last call.
-func (m *Monitor) TakeExpired() map[string]int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	expired := m.expired
-	m.expired = map[string]int{}
-	return expired
+func (m *Monitor) TakeExpired() map[string]int { return m.expiries.take() }
+
+// expiries counts the leases that have expired, by semaphore. The zero value is ready.
+type expiries struct {
+	mu     sync.Mutex
+	byName map[string]int
+}
+
+func (e *expiries) add(name string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.byName == nil {
+		e.byName = map[string]int{}
+	}
+	e.byName[name]++
+}
+
+// take returns the counts, and starts again from zero.
+func (e *expiries) take() map[string]int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	taken := e.byName
+	e.byName = nil
+	return taken
 }
 
 func counters(name, help string, labels ...string) *prometheus.CounterVec {
@@ -234,29 +211,23 @@ func (m *Monitor) Request(r *http.Request, status int, took time.Duration) {
 // meter is the engine's Meter.
 type meter struct {
 	*Monitor
-	// template is the template of the semaphores that this meter counts, or "" if they have none.
-	template string
-	// kindOf returns the kind of a semaphore's name. It is nil in the meter of a template.
-	kindOf func(name string) semaphore.NameKind
+	naming naming
 }
 
 // WithNameKinds implements engine.NameKindMeter.
 func (m meter) WithNameKinds(kindOf func(name string) semaphore.NameKind) engine.Meter {
-	return meter{Monitor: m.Monitor, kindOf: kindOf}
+	return meter{m.Monitor, naming{kindOf: kindOf}}
 }
 
 // OfTemplate implements engine.TemplateMeter.
 func (m meter) OfTemplate(pattern string) engine.Meter {
-	return meter{Monitor: m.Monitor, template: pattern}
+	return meter{m.Monitor, naming{template: pattern}}
 }
 
 // Elected counts an election that this server has won.
 func (m meter) Elected(why string) {
 	m.elected.WithLabelValues(why).Inc()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	clear(m.active)
-	m.activeSince = time.Now()
+	m.events.takeActivity(time.Now()) // What happened before belongs to an earlier time as the leader.
 }
 
 // Committed measures a batch.
@@ -265,49 +236,17 @@ func (m meter) Committed(took time.Duration) { m.commits.Observe(took.Seconds())
 // Granted counts a grant.
 func (m meter) Granted(name string, waited time.Duration) {
 	m.waits.Observe(waited.Seconds())
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tallyOf(name)[series{acquiresTotal, "granted"}]++
-	a := m.active[name]
-	a.grants++
-	if len(a.waits) < waitsMax {
-		a.waits = append(a.waits, waited)
-	}
-	m.active[name] = a
+	m.events.addGrant(m.naming, name, waited)
 }
 
 // Observed implements engine.ObservationMeter.
 func (m meter) Observed(name, cause string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	t := m.tallyOf(name)
-	// The counters start at 0, or a rate would miss their first increase.
-	causes := []string{semaphore.CausePermits, semaphore.CauseBudget, semaphore.CauseShare, semaphore.CauseShareBudget}
-	for _, known := range causes {
-		t[series{overTotal, known}] += oneIf(known == cause)
-	}
+	m.events.addOverLimit(m.naming, name, cause)
 }
 
 // Refused counts a request that got nothing.
 func (m meter) Refused(name, kind string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	t := m.groups[otherSemaphores]
-	if kind != semaphore.ErrUnknownSemaphore.Kind { // Anybody can make up unknown names, so they get no labels.
-		t = m.tallyOf(name)
-	}
-	t[series{acquiresTotal, kind}]++
-	a := m.active[name]
-	switch kind {
-	case kindNoPermit, semaphore.ErrTooManyWaiters.Kind:
-		a.refusals++
-	// The alert PermitdDeniesEverybody has the same kinds.
-	case policies.ErrDenied.Kind, policies.ErrFailed.Kind, semaphore.ErrWeight.Kind, semaphore.ErrCost.Kind:
-		a.denials++
-	default:
-		return
-	}
-	m.active[name] = a
+	m.events.addRefusal(m.naming, name, kind)
 }
 
 // Ended counts the end of a lease.
@@ -319,51 +258,8 @@ func (m meter) Ended(name, reason string, held time.Duration) {
 	if reason == semaphore.EndReleased {
 		return
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tallyOf(name)[series{lostTotal, reason}]++
+	m.events.addLoss(m.naming, name, reason)
 	if reason == semaphore.EndExpired {
-		m.expired[name]++
+		m.expiries.add(name)
 	}
-}
-
-// tallyOf returns the tally that counts a semaphore, which may be _other. The caller must hold mu.
-func (m meter) tallyOf(name string) tally {
-	if t := m.labelledTally(name); t != nil {
-		return t
-	}
-	return m.groups[otherSemaphores]
-}
-
-// labelledTally returns the tally of a semaphore's template, of its group or of its own name, or nil if it has none.
-// The caller must hold mu.
-func (m meter) labelledTally(name string) tally {
-	if m.template != "" {
-		return m.groups.tallyOf(m.template)
-	}
-	if t := m.tallies[name]; t != nil {
-		return t
-	}
-	a, decided := m.active[name]
-	if !decided { // Calling kindOf for each event would slow a visitor's consume by 3%.
-		a.label = m.chooseLabel(name)
-		m.active[name] = a
-	}
-	return m.tallies[a.label]
-}
-
-// counts returns a copy of all tallies. If a semaphore is named like a template or _other, the two tallies are summed.
-func (m *Monitor) counts() tallies {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	all := make(tallies, len(m.tallies)+len(m.groups))
-	for _, ts := range []tallies{m.tallies, m.groups} {
-		for label, t := range ts {
-			sum := all.tallyOf(label)
-			for counter, n := range t {
-				sum[counter] += n
-			}
-		}
-	}
-	return all
 }

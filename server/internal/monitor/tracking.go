@@ -25,16 +25,6 @@ const (
 	troubleScore = 1e12
 )
 
-// activity is what a semaphore did since the last sample.
-type activity struct {
-	grants, refusals, denials int32
-	// waits has the waiting times of up to waitsMax of these grants.
-	waits []time.Duration
-	cost  Costs
-	// label is what chooseLabel has returned, if it was asked.
-	label string
-}
-
 func trackingScore(severity, load float64, tracked bool) float64 {
 	if tracked {
 		load = 2*load + loadOfOneUse
@@ -43,20 +33,14 @@ func trackingScore(severity, load float64, tracked bool) float64 {
 }
 
 // Track samples the semaphores, and chooses which get charts and labels. Pass the loads that the last call returned.
-// Track does not hold mu while it scans the semaphores, because the leader needs mu for each grant.
 func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 	m.sampling.Lock()
 	defer m.sampling.Unlock()
-	m.mu.Lock()
 	now := time.Now()
-	span := now.Sub(m.activeSince)
-	active := m.active
-	charts := m.charts.byName
-	m.active = map[string]activity{}
-	m.activeSince = now
-	m.rotateTotals(now)
-	m.mu.Unlock()
-	labels := m.labelled()
+	active, span := m.events.takeActivity(now)
+	m.shareCosts.rotate(now)
+	charts := m.charts.Load().byName
+	labels := m.events.labelled()
 	next := map[string]float64{}
 	charted := Ranking[point]{Size: m.cfg.Semaphores}
 	labelled := Ranking[struct{}]{Size: m.cfg.Semaphores}
@@ -94,9 +78,9 @@ func (m *Monitor) Track(loads map[string]float64) map[string]float64 {
 			newcomers.Offer(label, score, struct{}{})
 		}
 	}
-	m.admitNewcomers(newcomers.Best(), &labelled, span)
+	m.events.admitNewcomers(newcomers.Best(), &labelled, span)
 	m.extendCharts(Tick{At: now, Span: span}, charted.Best(), active)
-	m.relabel(labelled.Best(), templates)
+	m.events.relabel(labelled.Best(), templates)
 	return next
 }
 
@@ -113,44 +97,8 @@ func (m *Monitor) extendCharts(tick Tick, chosen []Ranked[point], active map[str
 			p.WaitP50, p.WaitP99 = a.waits[n/2], a.waits[n*99/100]
 		}
 	}
-	next := m.currentCharts().extended(tick, chosen, cmp.Or(m.cfg.ChartBytes, math.MaxInt))
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.charts = next
-}
-
-// labelled returns the labels of single semaphores, and of the groups of personal names.
-func (m *Monitor) labelled() map[string]bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	names := make(map[string]bool, len(m.tallies))
-	for name := range m.tallies {
-		names[name] = true
-	}
-	return names
-}
-
-// relabel gives labels to the chosen semaphores and to the templates, and drops the counters of all others.
-func (m *Monitor) relabel(chosen []Ranked[struct{}], templates []semaphore.Template) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	own := make(tallies, len(chosen))
-	groups := tallies{otherSemaphores: m.groups.tallyOf(otherSemaphores)}
-	for _, c := range chosen {
-		own[c.Name] = m.tallies.tallyOf(c.Name)
-	}
-	for name, a := range m.active { // The scan may have missed a semaphore that was created meanwhile.
-		label := cmp.Or(a.label, name)
-		if t := m.tallies[label]; t != nil && len(own) < m.cfg.Semaphores {
-			own[label] = t
-		}
-	}
-	for _, t := range templates {
-		groups[t.Pattern] = m.groups.tallyOf(t.Pattern)
-	}
-	m.transients.remember(own)
-	m.tallies = own
-	m.groups = groups
+	next := m.charts.Load().extended(tick, chosen, cmp.Or(m.cfg.ChartBytes, math.MaxInt))
+	m.charts.Store(&next)
 }
 
 // scanPage is how many semaphores one step of the leader reads; it grants permits between the steps.

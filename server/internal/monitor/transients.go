@@ -25,7 +25,7 @@ const (
 	groupNamesMin = 10
 )
 
-// transients decides which transient names may have a label. Monitor.mu guards it.
+// transients decides which transient names may have a label. eventCounts.mu guards it.
 type transients struct {
 	allowance float64
 	// labelledAt says when each admitted name last had its label.
@@ -42,15 +42,15 @@ func labelOf(name string, kind semaphore.NameKind) string {
 
 // chooseLabel returns the label for a semaphore's first event since the last sample, and gives that label a tally if it
 // may have one. The caller must hold mu.
-func (m meter) chooseLabel(name string) string {
-	kind := m.kindOf(name)
+func (ec *eventCounts) chooseLabel(n naming, name string) string {
+	kind := n.kindOf(name)
 	label := labelOf(name, kind)
-	if label == "" || m.tallies[label] != nil || len(m.tallies) >= m.cfg.Semaphores {
+	if label == "" || ec.tallies[label] != nil || len(ec.tallies) >= ec.labelsMax {
 		return label
 	}
-	awaitsTrack := kind == semaphore.NameOfVisitor && m.transients.labelledAt[label].IsZero()
-	if kind == semaphore.NameLasting || (!awaitsTrack && m.transients.admit(label)) {
-		m.tallies.tallyOf(label)
+	awaitsTrack := kind == semaphore.NameOfVisitor && ec.transients.labelledAt[label].IsZero()
+	if kind == semaphore.NameLasting || (!awaitsTrack && ec.transients.admit(label)) {
+		ec.tallies.tallyOf(label)
 	}
 	return label
 }
@@ -98,10 +98,10 @@ func (t *transients) remember(labelled tallies) {
 
 // admitNewcomers refills the allowance for the time span, and lets the newcomers that it admits compete in labelled.
 // Both happen under one lock, or the next visitor would take the label before a better newcomer.
-func (m *Monitor) admitNewcomers(newcomers []Ranked[struct{}], labelled *Ranking[struct{}], span time.Duration) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	t := &m.transients
+func (ec *eventCounts) admitNewcomers(newcomers []Ranked[struct{}], labelled *Ranking[struct{}], span time.Duration) {
+	ec.mu.Lock()
+	defer ec.mu.Unlock()
+	t := &ec.transients
 	t.allowance = min(transientLabelsPerHour, t.allowance+span.Hours()*transientLabelsPerHour)
 	for _, c := range newcomers {
 		if t.admit(c.Name) {

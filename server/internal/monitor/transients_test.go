@@ -13,7 +13,7 @@ import (
 // countAdmitted offers a thousand new names with this prefix, and returns how many of them may have a label.
 func countAdmitted(m *Monitor, prefix string) (admitted int) {
 	for i := range 1000 {
-		if m.transients.admit(fmt.Sprint(prefix, i)) {
+		if m.events.transients.admit(fmt.Sprint(prefix, i)) {
 			admitted++
 		}
 	}
@@ -21,7 +21,7 @@ func countAdmitted(m *Monitor, prefix string) (admitted int) {
 }
 
 func refillFor(m *Monitor, span time.Duration) {
-	m.admitNewcomers(nil, &Ranking[struct{}]{Size: 1}, span)
+	m.events.admitNewcomers(nil, &Ranking[struct{}]{Size: 1}, span)
 }
 
 func TestTheAllowanceGains100LabelsAnHourAndKeepsAtMost100(t *testing.T) {
@@ -44,19 +44,19 @@ func TestANameNeedsNoNewLabelUntilItHasHadNoneForAnHour(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		m := New(Config{})
 		for range 10 {
-			m.transients.admit("kept")
-			m.transients.admit("dropped")
+			m.events.transients.admit("kept")
+			m.events.transients.admit("dropped")
 		}
 		assert.Equal(t, "the labels left for others", countAdmitted(m, "visitor"), 98)
 
 		time.Sleep(59 * time.Minute)
-		m.relabel([]Ranked[struct{}]{{Name: "kept"}}, nil)
-		assert.Equal(t, "dropped is admitted after 59 minutes", m.transients.admit("dropped"), true)
+		m.events.relabel([]Ranked[struct{}]{{Name: "kept"}}, nil)
+		assert.Equal(t, "dropped is admitted after 59 minutes", m.events.transients.admit("dropped"), true)
 
 		time.Sleep(2 * time.Minute)
-		m.relabel(nil, nil)
-		assert.Equal(t, "dropped is admitted after 61 minutes", m.transients.admit("dropped"), false)
-		assert.Equal(t, "kept is admitted 2 minutes after its label", m.transients.admit("kept"), true)
+		m.events.relabel(nil, nil)
+		assert.Equal(t, "dropped is admitted after 61 minutes", m.events.transients.admit("dropped"), false)
+		assert.Equal(t, "kept is admitted 2 minutes after its label", m.events.transients.admit("kept"), true)
 	})
 }
 
@@ -69,7 +69,7 @@ func TestAScarceLabelGoesToTheBusiestNewcomer(t *testing.T) {
 	newcomers.Offer("busy", 50, struct{}{})
 	newcomers.Offer("rare", 2, struct{}{})
 
-	m.admitNewcomers(newcomers.Best(), &labelled, time.Minute)
+	m.events.admitNewcomers(newcomers.Best(), &labelled, time.Minute)
 
 	var names []string
 	for _, name := range labelled.Best() {
@@ -86,8 +86,8 @@ func TestAnEventGivesOutOnlyLabelsThatNameNoUser(t *testing.T) {
 		"anna/export": semaphore.NameOfVisitor, "login/anna": semaphore.NameOfVisitor,
 	}
 	m := New(Config{})
-	m.transients.admit("login/*") // This group has had its label within the last hour.
-	meter := meter{Monitor: m, kindOf: func(name string) semaphore.NameKind { return kinds[name] }}
+	m.events.transients.admit("login/*") // This group has had its label within the last hour.
+	meter := meter{m, naming{kindOf: func(name string) semaphore.NameKind { return kinds[name] }}}
 
 	for name := range kinds {
 		meter.Granted(name, 0)
@@ -95,7 +95,7 @@ func TestAnEventGivesOutOnlyLabelsThatNameNoUser(t *testing.T) {
 	}
 
 	granted := map[string]float64{}
-	for label, counters := range m.counts() {
+	for label, counters := range m.events.snapshot() {
 		granted[label] = counters.acquires("granted")
 	}
 	assert.Equal(t, "the grants", granted,
@@ -107,13 +107,13 @@ func TestGroupsStayWithinBothCapsOnLabels(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ semaphores, want int }{{5, 5}, {1000, 100}} {
 		m := New(Config{Semaphores: c.semaphores})
-		meter := meter{Monitor: m, kindOf: func(string) semaphore.NameKind { return semaphore.NameOfLimiter }}
+		meter := meter{m, naming{kindOf: func(string) semaphore.NameKind { return semaphore.NameOfLimiter }}}
 
 		for i := range 200 {
 			meter.Granted(fmt.Sprint("route", i, "/anna"), 0)
 		}
 
-		assert.Equal(t, "the labels", len(m.labelled()), c.want)
+		assert.Equal(t, "the labels", len(m.events.labelled()), c.want)
 	}
 }
 
@@ -124,5 +124,5 @@ func TestALockGetsItsLabelWithoutAnAllowance(t *testing.T) {
 
 	m.Meter().Granted("lock", 0)
 
-	assert.Equal(t, "the labels", m.labelled(), map[string]bool{"lock": true})
+	assert.Equal(t, "the labels", m.events.labelled(), map[string]bool{"lock": true})
 }
