@@ -24,6 +24,7 @@ import (
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/parse"
+	"github.com/permitd/permitd/server/internal/ratelimit"
 )
 
 // Handler serves a request, and who is its user. An error that it returns is sent as a problem, the JSON of RFC 9457.
@@ -62,7 +63,7 @@ func SendProblem(w *ResponseWriter, r *http.Request, p *api.Problem) {
 		h.Set("WWW-Authenticate", "Bearer")
 	}
 	if seconds := p.RetryAfter(); seconds > 0 {
-		h.Set("Retry-After", strconv.Itoa(seconds))
+		ratelimit.SetRetryAfter(h, 1000*int64(seconds))
 	}
 
 	if WantsText(r) {

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/server/internal/exchange"
+	"github.com/permitd/permitd/server/internal/ratelimit"
 	"github.com/permitd/permitd/server/internal/urlpath"
 	"github.com/permitd/permitd/server/middleware"
 )
@@ -208,7 +209,7 @@ func address(u *url.URL, scheme string) string {
 // fail answers a request that got no response.
 func (u *upstream) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if r.Context().Err() != nil { // Either the permit is lost, or the caller has left and reads no answer.
-		w.Header().Set("Retry-After", "1")
+		ratelimit.SetRetryAfter(w.Header(), time.Second.Milliseconds())
 		http.Error(w, "the request lost its permit", http.StatusServiceUnavailable)
 		return
 	}
