@@ -345,7 +345,7 @@ func (c *clients) handleAnswers(term int64, answers []answer) {
 		if term < c.term {
 			continue // The command was resent to a later leader, so its lastSent says nothing about this answer.
 		}
-		if a.RestsUntil > a.Clock && !c.sawPause {
+		if a.RecoveryPauseUntil > a.Clock && !c.sawPause {
 			c.sawPause = true
 			c.checkLeases()
 		}

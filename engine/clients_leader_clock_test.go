@@ -63,7 +63,7 @@ func withTwoHolders(t *testing.T, test func(t *testing.T, e *Engine, ended func(
 func TestInARecoveryPauseTheClockIsShownOnlyAfterAllLosses(t *testing.T) {
 	announcePause := func(e *Engine) *scriptedLeader {
 		l := connectScriptedLeader(e)
-		l.answer(answer{RestsUntil: time.Minute})
+		l.answer(answer{RecoveryPauseUntil: time.Minute})
 		return l
 	}
 	for name, finish := range map[string]func(*Engine, *scriptedLeader){
@@ -90,7 +90,7 @@ func TestInARecoveryPauseTheClockIsShownOnlyAfterAllLosses(t *testing.T) {
 
 func TestAServerThatStopsDoesNotWaitToShowTheClock(t *testing.T) {
 	withTwoHolders(t, func(t *testing.T, e *Engine, _ func() int) {
-		connectScriptedLeader(e).answer(answer{RestsUntil: time.Minute})
+		connectScriptedLeader(e).answer(answer{RecoveryPauseUntil: time.Minute})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 

@@ -51,7 +51,7 @@ func (w *world) failOverToEmptyNode() {
 func expectPause(t *testing.T, want time.Duration, replicas ...*replica) {
 	t.Helper()
 	for _, r := range replicas {
-		if got := r.Resting().Round(time.Minute); got != want {
+		if got := r.RecoveryPause().Round(time.Minute); got != want {
 			t.Errorf("%s pauses for %v, want %v", r.name, got, want)
 		}
 		if leader, _ := r.Leader(); !leader.Self {
@@ -176,7 +176,7 @@ func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack
 		fresh := w.start("fresh")
 		w.heal(leader)
 		time.Sleep(10 * time.Second)
-		if got := fresh.Resting().Round(time.Minute); got != 20*time.Minute {
+		if got := fresh.RecoveryPause().Round(time.Minute); got != 20*time.Minute {
 			t.Errorf("got a pause of %v, want 20m", got)
 		}
 		event := <-requestLease(fresh.Engine, mutexRequest("long", noWait), notRenewed).events

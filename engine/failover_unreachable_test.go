@@ -99,23 +99,23 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		}
 		behind := requestLease(b, heavy, notRenewed)
 		time.Sleep(5 * time.Second)
-		if a.Resting() < 59*time.Minute || b.Resting() < 59*time.Minute {
+		if a.RecoveryPause() < 59*time.Minute || b.RecoveryPause() < 59*time.Minute {
 			t.Fatalf("the pause is %v, and %v on the other replica, want at least 59m on both",
-				a.Resting(), b.Resting())
+				a.RecoveryPause(), b.RecoveryPause())
 		}
 		if skipped, err := a.Resume(t.Context()); err != nil || skipped < 59*time.Minute {
 			t.Fatalf("Resume skipped %v with the error %v, want at least 59m and no error", skipped, err)
 		}
 		waiter.awaitGrant(t)
 		time.Sleep(2 * time.Second)
-		if b.Resting() != 0 {
-			t.Errorf("the other replica still reports a pause of %v, want none", b.Resting())
+		if b.RecoveryPause() != 0 {
+			t.Errorf("the other replica still reports a pause of %v, want none", b.RecoveryPause())
 		}
 		var last Event
 		for len(behind.events) > 0 {
 			last = <-behind.events
 		}
-		if last.Waiting == nil || last.Waiting.Resting != 0 {
+		if last.Waiting == nil || last.Waiting.RecoveryPause != 0 {
 			t.Errorf("a waiter still counts the pause down: %+v", last.Waiting)
 		}
 		a.Close()
@@ -148,9 +148,9 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 			// This request makes the leader update its records, among them the longest TTL in use.
 			requestLease(third.Engine, mutexRequest("new", time.Hour), notRenewed)
 			killAndEmptyNodes(second)
-			if leader, _ := third.Leader(); !leader.Self || third.Resting() < 59*time.Minute {
+			if leader, _ := third.Leader(); !leader.Self || third.RecoveryPause() < 59*time.Minute {
 				t.Errorf("with %v between the losses, the pause is %v, and the leader is %+v",
-					between, third.Resting(), leader)
+					between, third.RecoveryPause(), leader)
 			}
 		})
 	}

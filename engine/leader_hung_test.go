@@ -98,7 +98,7 @@ func TestAnEngineIsNotHungInARecoveryPause(t *testing.T) {
 		requestLease(e, mutexRequest("db", time.Hour), autoRenewed)
 
 		expectNotHung(t, e, time.Minute)
-		if e.Resting() == 0 {
+		if e.RecoveryPause() == 0 {
 			t.Error("got no recovery pause, want one")
 		}
 	})

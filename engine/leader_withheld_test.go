@@ -59,7 +59,7 @@ func (c client) expectWaiting(t *testing.T) {
 		t.Fatalf("got %d events, want 1 to 3 places in the queue", len(c.events))
 	}
 	for len(c.events) > 0 {
-		if e := <-c.events; e.Waiting == nil || e.Waiting.Resting == 0 {
+		if e := <-c.events; e.Waiting == nil || e.Waiting.RecoveryPause == 0 {
 			t.Fatalf("got %+v, want the request to wait for the pause", e)
 		}
 	}
@@ -120,7 +120,7 @@ func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testin
 		again.expectWaiting(t)
 		leader.Close() // The wait outlasts a change of leader too.
 		again.expectWaiting(t)
-		pause := follower.Resting()
+		pause := follower.RecoveryPause()
 		e, took := again.awaitOutcome()
 		if e.Granted == nil || e.Granted.Replayed || e.Granted.Fence <= old.Fence || took < pause-time.Second {
 			t.Errorf("got %+v after %v, want a new lease after %v", e, took, pause)
@@ -179,7 +179,7 @@ func TestAGrantThatWasNeverCommittedIsNotToldInThePause(t *testing.T) {
 				w.heal(leader)
 				w.failOverToEmptyNode()
 				first.expectWaiting(t)
-				pause := leader.Resting()
+				pause := leader.RecoveryPause()
 				e, took := first.awaitOutcome()
 				if e.Granted == nil || e.Granted.Validity < 50*time.Second || took < pause-time.Second {
 					t.Errorf("got %+v after %v, want a whole lease after %v", e, took, pause)

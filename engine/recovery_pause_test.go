@@ -113,7 +113,7 @@ func TestAfterAPowerCutOnlyLimitsPauseForTheDefaultTTL(t *testing.T) {
 
 		consumeOne(follower, "rate").awaitGrant(t)
 		for _, r := range []*replica{leader, follower} {
-			if got := r.Recovery(); got.Resting == 0 || got.LimitsOnly != got.Resting {
+			if got := r.Recovery(); got.Pause == 0 || got.LimitsOnly != got.Pause {
 				t.Errorf("%s shows the recovery %+v, want a pause that holds back only limits", r.name, got)
 			}
 		}

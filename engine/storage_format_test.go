@@ -228,8 +228,8 @@ func TestTheFirstLeaderRelabelsAnOlderFormatAndLosesNothing(t *testing.T) {
 			if got := recordOf(t, node).Cluster; got != labelOf(quorum.NewestFormat()) {
 				t.Errorf("format %d became the label %q, want the newest format", format, got)
 			}
-			if event := waiter.lastEvent(); event.Waiting == nil || leader.Resting() > 0 {
-				t.Fatalf("got %+v and a pause of %v, want a waiter and no pause", event, leader.Resting())
+			if event := waiter.lastEvent(); event.Waiting == nil || leader.RecoveryPause() > 0 {
+				t.Fatalf("got %+v and a pause of %v, want a waiter and no pause", event, leader.RecoveryPause())
 			}
 			testenv.NoError(t, errorOf(follower.Release(t.Context(), "db", held.Secret, 0)))
 			if next := waiter.awaitGrant(t); next.Fence <= held.Fence {
@@ -284,8 +284,8 @@ func TestALossOfDataIsNotForgottenInARelabelling(t *testing.T) {
 		e := open(t, Config{Nodes: []Node{node}, Emptied: func() { emptied++ }})
 
 		reign := leaderOf(e).reign
-		if reign.RestsUntil() == 0 || emptied != 1 {
-			t.Errorf("got a pause until %v and %d emptyings, want a pause and 1", reign.RestsUntil(), emptied)
+		if reign.RecoveryPauseUntil() == 0 || emptied != 1 {
+			t.Errorf("got a pause until %v and %d emptyings, want a pause and 1", reign.RecoveryPauseUntil(), emptied)
 		}
 		if reign.Why() != "cold_start" || !reign.SecretMayBeOld() {
 			t.Errorf("got the reason %q and SecretMayBeOld %t, want cold_start and true",

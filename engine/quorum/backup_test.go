@@ -169,7 +169,7 @@ func checkLeaseAndPause(t *testing.T, reign *quorum.Reign, want string, changes 
 	if got := reign.State()["lease"]; got != want {
 		t.Errorf("killed after %d changes: got lease=%q, want %q", changes, got, want)
 	}
-	if reign.RestsUntil() == 0 {
+	if reign.RecoveryPauseUntil() == 0 {
 		t.Errorf("killed after %d changes: got no pause, want one", changes)
 	}
 }

@@ -17,7 +17,7 @@ import (
 //
 // The nodes are a, b and c, and subset picks some by letter. serve and mustServe run a replica for a while, which
 // commits entries such as heldLease (lease=held), and cannot read the value "garbage". Silence on a wire cuts a replica
-// off from one node. RestsUntil is the end of the recovery pause, or 0.
+// off from one node.
 
 // store fills the nodes as another release would: with name as their label, and without a checksum.
 func (c *cluster) store(name string, entries ...quorum.Entry) {
@@ -63,8 +63,8 @@ func TestAClusterKeepsItsFormatUntilItIsUpgraded(t *testing.T) {
 		if old.Format() != 2 || next.Format() != 6 {
 			t.Errorf("format %d, then %d; want 2, then 6", old.Format(), next.Format())
 		}
-		if next.State()["lease"] != "held" || next.RestsUntil() != 0 {
-			t.Errorf("state %v, pause until %v; want lease=held and no pause", next.State(), next.RestsUntil())
+		if next.State()["lease"] != "held" || next.RecoveryPauseUntil() != 0 {
+			t.Errorf("state %v, pause until %v; want lease=held and no pause", next.State(), next.RecoveryPauseUntil())
 		}
 		r.wires[c].Set(nil)
 		expect(6, "a b c; format 6")
@@ -151,9 +151,9 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 						return
 					}
 					reign := r.awaitReign(t)
-					if reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RestsUntil() != 0 {
+					if reign.State()["lease"] != "held" || len(damaged) == 1 && reign.RecoveryPauseUntil() != 0 {
 						t.Errorf("state %v, pause until %v; want lease=held, and no pause if only one node is damaged",
-							reign.State(), reign.RestsUntil())
+							reign.State(), reign.RecoveryPauseUntil())
 					}
 					time.Sleep(20 * time.Second)
 					for i, node := range nodes.nodes {

@@ -228,7 +228,7 @@ func (p *scriptedReplica) exchangeEvents(leader *scriptedReplica) {
 func (s *scenario) expectNoNewPause(returning *scriptedReplica) {
 	s.Helper()
 	leader := s.onlyLeader()
-	leader.lastReign.EndRest()
+	leader.lastReign.EndRecoveryPause()
 	leader.write(quorum.Entry{Key: quorum.KeyIncomplete}) // This deletes the mark of the loss, as the engine does.
 	returning.exchangeEvents(leader)
 	state := s.expectPause(0).lastReign.State()

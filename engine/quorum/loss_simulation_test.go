@@ -400,7 +400,7 @@ func (lc *lossChecker) lead(w *watchedReplica, name string, reign *quorum.Reign,
 			lc.grant(w, reign, time.Duration(1+random.IntN(100))*time.Minute)
 		} else if random.IntN(3) == 0 {
 			lc.clearOwedPause(name + " resumes")
-			reign.EndRest()
+			reign.EndRecoveryPause()
 		}
 	}
 }

@@ -219,7 +219,7 @@ func (reign *Reign) pauseLate() {
 	plan := election.PlanLatePause(r.snapshot(), r.recoveryEvents)
 	term := election.LastTerm(reign.vote.Term, r.recoveryEvents)
 	pause := election.Paused(term, election.UncoveredTTL(r.recoveryEvents))
-	entries := append(r.recordLoss(plan), Entry{KeyRests, formatMillis(r.pauseEnd(reign.Clock(), plan))})
+	entries := append(r.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(r.pauseEnd(reign.Clock(), plan))})
 	reign.write(entries, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -707,7 +707,7 @@ func TestAReplicaThatSawAHiddenLossCausesOnePause(t *testing.T) {
 				next := s.expectPauseAfterLoss(2 * time.Hour)
 
 				// Once the operator has ended that pause, neither replica causes another.
-				next.lastReign.EndRest()
+				next.lastReign.EndRecoveryPause()
 				early.rejoin(next)
 				late.rejoin(next)
 				s.expectPause(0)

@@ -29,7 +29,9 @@ func ttl(d time.Duration) quorum.Entry {
 }
 
 // pauseOf returns how much of a reign's pause is left.
-func pauseOf(reign *quorum.Reign) time.Duration { return max(0, reign.RestsUntil()-reign.Clock()) }
+func pauseOf(reign *quorum.Reign) time.Duration {
+	return max(0, reign.RecoveryPauseUntil()-reign.Clock())
+}
 
 // wipe restarts the nodes without their data.
 func (s *scenario) wipe(nodes ...int) {
@@ -320,7 +322,7 @@ func (s *scenario) leaveOneUnreadableNodeCurrent() {
 
 // The values are milliseconds. The first is 28 years, the second overflows a time.Duration, and the third an int64.
 func TestADamagedNumberPausesForAWeekAtMost(t *testing.T) {
-	for _, key := range []string{quorum.KeyLongest, quorum.KeyRests} {
+	for _, key := range []string{quorum.KeyLongest, quorum.KeyRecoveryPause} {
 		for _, value := range []string{"900000000000", "9223372036855", "99999999999999999999"} {
 			t.Run(key+"="+value, func(t *testing.T) {
 				runScenario(t, func(s *scenario) {

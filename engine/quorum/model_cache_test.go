@@ -175,7 +175,7 @@ func (c *cache) saveNode() nodeID {
 	record, _ := conn.Record(context.Background())
 	_ = conn.Close()
 	state := c.memory.State()
-	coversLease := state[keyLease] != "" || millis.Parse(state[KeyRests]) >= leaseTTL
+	coversLease := state[keyLease] != "" || millis.Parse(state[KeyRecoveryPause]) >= leaseTTL
 	id = nodeID(len(c.nodeStates))
 	c.nodeIDs[hash] = id
 	c.nodeStates = append(c.nodeStates, nodeState{

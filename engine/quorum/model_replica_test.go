@@ -310,7 +310,7 @@ func (d *driver) save(hashes replicaHashes) *replicaState {
 	if r.reign != nil {
 		s.hasLease = r.history.state[keyLease] != ""
 		s.awaitsSave = r.reign.AwaitsSave() != nil
-		s.pauses = r.reign.RestsUntil() >= leaseTTL
+		s.pauses = r.reign.RecoveryPauseUntil() >= leaseTTL
 	}
 	return s
 }

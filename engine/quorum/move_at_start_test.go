@@ -239,9 +239,9 @@ func TestEnsureMovedFinishesAMoveThatWasKilledAtAnyStep(t *testing.T) {
 						nodes.subset(to).nodes[0].Forget()
 					}
 					next := nodes.subset(to).mustServe()
-					if next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+					if next.State()["lease"] != "held" || next.RecoveryPauseUntil() != 0 {
 						t.Errorf("after %d steps: got %v and a pause until %v, want the lease held and no pause",
-							steps, next.State(), next.RestsUntil())
+							steps, next.State(), next.RecoveryPauseUntil())
 					}
 				})
 			}

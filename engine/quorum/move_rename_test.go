@@ -90,9 +90,9 @@ func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testin
 				if err != nil {
 					t.Fatalf("%s, after %d steps: the new list does not serve: %v", list, steps, err)
 				}
-				if next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+				if next.State()["lease"] != "held" || next.RecoveryPauseUntil() != 0 {
 					t.Errorf("%s, after %d steps: state %v, pause until %v; want lease=held and no pause",
-						list, steps, next.State(), next.RestsUntil())
+						list, steps, next.State(), next.RecoveryPauseUntil())
 				}
 				if _, err := from.serve(); err == nil {
 					t.Errorf("%s, after %d steps: the old list serves", list, steps)

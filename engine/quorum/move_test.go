@@ -13,7 +13,7 @@ import (
 )
 
 // These tests are about Move, which takes a cluster to another list of nodes, and about Restore. newCluster makes nodes
-// in memory with the names a, b, c and so on. RestsUntil is the end of a reign's pause of grants, or 0.
+// in memory with the names a, b, c and so on.
 
 // subset returns a cluster of some of the same nodes: subset("abd") has the nodes a, b and d.
 func (c *cluster) subset(names string) *cluster {
@@ -136,8 +136,8 @@ func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.
 						t.Errorf("after %d steps: got the secret %q, want %q",
 							steps, state[quorum.KeySecret], first.State()[quorum.KeySecret])
 					}
-					if next.RestsUntil() != 0 {
-						t.Errorf("after %d steps: got a pause until %v, want none", steps, next.RestsUntil())
+					if next.RecoveryPauseUntil() != 0 {
+						t.Errorf("after %d steps: got a pause until %v, want none", steps, next.RecoveryPauseUntil())
 					}
 					if next.Term() <= first.Term() {
 						t.Errorf("after %d steps: got the term %d, want more than %d", steps, next.Term(), first.Term())
@@ -170,9 +170,9 @@ func TestAMoveStopsTheLeaderAndDoesWithoutADeadNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		reign.Write(nil, func() { t.Error("the old leader commits") })
-		if next := to.mustServe(); next.State()["lease"] != "held" || next.RestsUntil() != 0 {
+		if next := to.mustServe(); next.State()["lease"] != "held" || next.RecoveryPauseUntil() != 0 {
 			t.Errorf("after the move: state %v, pause until %v; want lease=held and no pause",
-				next.State(), next.RestsUntil())
+				next.State(), next.RecoveryPauseUntil())
 		}
 		<-reign.Done()
 	})
@@ -241,10 +241,10 @@ func TestAMoveSkipsDamageAndWaitsIfLeasesMayBeLost(t *testing.T) {
 			}
 			if damaged < 3 {
 				next := to.mustServe()
-				pauses, wantPause := next.RestsUntil() > 0, damaged == 2
+				pauses, wantPause := next.RecoveryPauseUntil() > 0, damaged == 2
 				if next.State()["lease"] != "held" || pauses != wantPause {
 					t.Errorf("%d damaged nodes: state %v, pause until %v; want lease=held, and a pause exactly with 2",
-						damaged, next.State(), next.RestsUntil())
+						damaged, next.State(), next.RecoveryPauseUntil())
 				}
 			}
 		})
@@ -271,7 +271,7 @@ func TestARestoreKilledAtAnyStepCanBeRepeated(t *testing.T) {
 			if done && !restored.Salvaged || !done && !errors.Is(err, errKilled) {
 				t.Fatalf("restore killed after %d steps = %+v, %v; want Salvaged or errKilled", steps, restored, err)
 			}
-			if reign, err := nodes.serve(); err == nil && reign.RestsUntil() == 0 {
+			if reign, err := nodes.serve(); err == nil && reign.RecoveryPauseUntil() == 0 {
 				t.Errorf("after %d steps it grants, want a pause", steps)
 			}
 			if _, err := nodes.restore(nil); err != nil {
@@ -306,7 +306,7 @@ func TestThePauseOfARestoreOutlivesALossOfAllData(t *testing.T) {
 			node.Restart(quorum.Snapshot{})
 		}
 		reign := next.awaitReign(t)
-		if left := reign.RestsUntil() - reign.Clock(); left < restored.Wait-time.Minute {
+		if left := reign.RecoveryPauseUntil() - reign.Clock(); left < restored.Wait-time.Minute {
 			t.Errorf("the next leader pauses for %v, want %v", max(0, left), restored.Wait)
 		}
 	})

@@ -228,7 +228,7 @@ func longestTTL(record Record) time.Duration {
 func (i Image) pause(d time.Duration) {
 	i.State[KeyIncomplete] = "1"
 	if d > 0 {
-		i.raise(KeyRests, i.Record.Last.Clock+d)
+		i.raise(KeyRecoveryPause, i.Record.Last.Clock+d)
 		// This makes the pause start over if the nodes lose their data during it.
 		i.raise(KeyLongest, d)
 	}

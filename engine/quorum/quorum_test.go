@@ -108,8 +108,8 @@ func TestTheFirstStart(t *testing.T) {
 				if took := time.Since(began); took > within {
 					t.Errorf("it took %v, want at most %v", took, within)
 				}
-				if reign.RestsUntil() != 0 {
-					t.Errorf("grants pause until %v, want no pause", reign.RestsUntil())
+				if reign.RecoveryPauseUntil() != 0 {
+					t.Errorf("grants pause until %v, want no pause", reign.RecoveryPauseUntil())
 				}
 				if leader, _ := r.Leader(); !leader.Self || leader.ID != "r1" || leader.Announce != "http://r1" {
 					t.Errorf("Leader = %+v, want this replica, r1 at http://r1", leader)
@@ -359,8 +359,8 @@ func TestDurableNodesStayIntactAfterARestart(t *testing.T) {
 		}
 		second := c.start("second", durable)
 		defer second.Close()
-		if reign := second.awaitReign(t); reign.RestsUntil() != 0 || reign.State()["x"] != "1" {
-			t.Errorf("pause until %v, state %v; want no pause and x=1", reign.RestsUntil(), reign.State())
+		if reign := second.awaitReign(t); reign.RecoveryPauseUntil() != 0 || reign.State()["x"] != "1" {
+			t.Errorf("pause until %v, state %v; want no pause and x=1", reign.RecoveryPauseUntil(), reign.State())
 		}
 	})
 }
@@ -379,7 +379,7 @@ func TestTheNextLeaderPausesToo(t *testing.T) {
 		for wantPause := 30 * time.Second; wantPause > 0; wantPause -= 10 * time.Second {
 			next := c.start(fmt.Sprint("with-", wantPause))
 			reign := next.awaitReign(t)
-			left := reign.RestsUntil() - reign.Clock()
+			left := reign.RecoveryPauseUntil() - reign.Clock()
 			if left > wantPause+5*time.Second || left < wantPause-time.Second {
 				t.Errorf("%v are left, want %v", left, wantPause)
 			}
@@ -403,7 +403,7 @@ func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 				node.Restart(quorum.Snapshot{})
 			}
 			reign := next.awaitReign(t)
-			if left := reign.RestsUntil() - reign.Clock(); left < 29*time.Second {
+			if left := reign.RecoveryPauseUntil() - reign.Clock(); left < 29*time.Second {
 				t.Errorf("the %s leader pauses for %v, want 30s", name, max(0, left))
 			}
 			leader = next

@@ -83,7 +83,7 @@ type checkedReign struct {
 
 // lead is the Config.Lead of the replica name. It appends to the log until the reign ends, and checks each commit.
 func (c *commitChecker) lead(reign *quorum.Reign, name string) {
-	pausedUntil := time.Now().Add(reign.RestsUntil() - reign.Clock())
+	pausedUntil := time.Now().Add(reign.RecoveryPauseUntil() - reign.Clock())
 	r := &checkedReign{Reign: reign, state: reign.State(), pausedUntil: pausedUntil}
 	r.length, _ = strconv.Atoi(r.state["length"])
 	if r.length == 0 {
@@ -158,7 +158,7 @@ func (c *commitChecker) checkClock(r *checkedReign) {
 // replaced already.
 func (c *commitChecker) checkTakeover(r *checkedReign) {
 	c.note("term %d began with %d entries", r.Term(), r.length)
-	if r.RestsUntil() > 0 { // The state has a pause of grants.
+	if r.RecoveryPauseUntil() > 0 { // The state has a pause of grants.
 		c.coldStarts++
 		// A leader that is replaced during the first start causes a pause too.
 		fromFirstStart := !r.pausedUntil.After(c.began.Add(simulatedTTL + warmUp))

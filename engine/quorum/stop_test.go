@@ -172,7 +172,7 @@ func TestAnOperatorEndsTheWaitForASaveThatFails(t *testing.T) {
 		time.Sleep(time.Second)
 		second.expectAwaitsSave(true)
 
-		second.lastReign.EndRest()
+		second.lastReign.EndRecoveryPause()
 
 		second.expectAwaitsSave(false)
 		second.mustCommit()
@@ -214,8 +214,8 @@ func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
 				second := s.lead("second")
 
 				second.expectBudgetsKept(false)
-				if until := second.lastReign.LimitsRestUntil(); until != 0 {
-					t.Errorf("limits rest until %v, want no floor after a clean stop", until)
+				if until := second.lastReign.LimitsPauseUntil(); until != 0 {
+					t.Errorf("limits are paused until %v, want no floor after a clean stop", until)
 				}
 			})
 		})
@@ -233,8 +233,8 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 		expectFloor := func(p *scriptedReplica, want time.Duration) {
 			t.Helper()
 			reign := p.lastReign
-			if got := max(0, reign.LimitsRestUntil()-reign.Clock()).Round(time.Second); got != want || reign.RestsUntil() != 0 {
-				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, reign.RestsUntil(), want)
+			if got := max(0, reign.LimitsPauseUntil()-reign.Clock()).Round(time.Second); got != want || reign.RecoveryPauseUntil() != 0 {
+				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, reign.RecoveryPauseUntil(), want)
 			}
 		}
 
@@ -244,7 +244,7 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 
 		third := s.lead("third")
 		expectFloor(third, 30*time.Second)
-		third.lastReign.EndRest()
+		third.lastReign.EndRecoveryPause()
 		third.mustCommit()
 		third.crash()
 
@@ -343,7 +343,7 @@ func TestAFollowerThatSawTheClusterWorkNeedsNoFloor(t *testing.T) {
 
 		follower.elect()
 
-		if !follower.isLeading() || follower.lastReign.LimitsRestUntil() != 0 {
+		if !follower.isLeading() || follower.lastReign.LimitsPauseUntil() != 0 {
 			t.Errorf("got a floor or no leader, want the follower to lead without a floor: %+v", follower.Nodes())
 		}
 	})

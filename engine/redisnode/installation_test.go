@@ -79,8 +79,9 @@ func TestAnAddressThatStraysToAnotherInstallationHarmsNeither(t *testing.T) {
 	name.server.Store(staging)
 
 	next := testenv.Receive(t, "the next reign", leader.reigns)
-	if next.RestsUntil() != 0 || next.State()["lease"] != "of staging" {
-		t.Errorf("staging has %v and a pause until %v, want its lease and no pause", next.State(), next.RestsUntil())
+	if next.RecoveryPauseUntil() != 0 || next.State()["lease"] != "of staging" {
+		t.Errorf("staging has %v and a pause until %v, want its lease and no pause",
+			next.State(), next.RecoveryPauseUntil())
 	}
 	if after := hashOf(t, production); !maps.Equal(after, before) {
 		t.Errorf("production has %v, want %v", after, before)

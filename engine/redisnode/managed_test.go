@@ -141,8 +141,9 @@ func TestANewReplicationIDCausesNoPauseIfInfoLacksTheRunID(t *testing.T) {
 	server.Do("DEBUG", "CHANGE-REPL-ID")
 
 	next := testenv.Receive(t, "the next reign", leader.reigns)
-	if next.RestsUntil() != 0 || next.State()["lease"] != "held" {
-		t.Errorf("got the state %v and a pause until %v, want the lease and no pause", next.State(), next.RestsUntil())
+	if next.RecoveryPauseUntil() != 0 || next.State()["lease"] != "held" {
+		t.Errorf("got the state %v and a pause until %v, want the lease and no pause",
+			next.State(), next.RecoveryPauseUntil())
 	}
 }
 

@@ -77,7 +77,7 @@ func TestWhichRedisKeepsTheBudgetsInACleanRebootAndIsMadeToSave(t *testing.T) {
 			reign := startReplica(t, server).awaitReign(t)
 
 			expectBudgetsKept(t, reign, c.wantKept)
-			if until := reign.LimitsRestUntil(); until != 0 {
+			if until := reign.LimitsPauseUntil(); until != 0 {
 				t.Errorf("limits rest until %v, want no floor after a clean stop", until)
 			}
 			awaitEndOfWait(t, reign)
@@ -119,8 +119,9 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 
 	reign = startReplica(t, server).awaitReign(t)
 	expectBudgetsKept(t, reign, false)
-	if reign.RestsUntil() != 0 || reign.LimitsRestUntil() < 30*time.Second {
-		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s", reign.RestsUntil(), reign.LimitsRestUntil())
+	if reign.RecoveryPauseUntil() != 0 || reign.LimitsPauseUntil() < 30*time.Second {
+		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s",
+			reign.RecoveryPauseUntil(), reign.LimitsPauseUntil())
 	}
 }
 

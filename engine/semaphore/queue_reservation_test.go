@@ -42,7 +42,7 @@ func TestTheWorkOfDrainingAChainGrowsLinearly(t *testing.T) {
 			}
 		},
 		"the waiters time out in a recovery pause": func(s *State, length int) {
-			s.Rest(time.Minute)
+			s.BeginRecoveryPause(time.Minute)
 			releaseInOrder(s, length)
 			s.Expire(2 * time.Second)
 		},

@@ -22,7 +22,8 @@ import (
 //	a semaphore's free permits, or anything that holds it back   markPending
 //	its budgets, other than by a grant, or its definition        updateReservations, then markPending
 //	the definition of its budgets, a pause, or no enabled slot   reviseReservations
-//	the calendar or all budgets, or the end of Rest or Gather    markAllPending
+//	the calendar or all budgets, or the end of Gather            markAllPending
+//	the end of a recovery pause                                  markAllPending
 //	a balance, by an operator                                    balanceChanged
 //	a waiter's promotion                                         requeue
 //	a subqueue's waiters, or what its head waits for             updateCandidate

@@ -275,7 +275,7 @@ func (m *model) checkReplay(caller string, got *Lease) {
 	case l == nil || l.request.ID != caller:
 		m.Fatalf("%s is granted again to %s, but is not held, or by a later attempt", got.ID, caller)
 	case m.withholds(l):
-		m.Fatalf("%s is granted again to %s in a rest, although its holder has not shown up", got.ID, caller)
+		m.Fatalf("%s is granted again to %s in a recovery pause, although its holder has not shown up", got.ID, caller)
 	case l.takenOver && got.Fence <= m.fence:
 		m.Fatalf("the takeover of %s got the fence %d, want more than %d", l.ID, got.Fence, m.fence)
 	case !l.takenOver && got.Fence != l.Fence:

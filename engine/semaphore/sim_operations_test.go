@@ -166,7 +166,7 @@ func (g *generator) repeatWithheld(l *modelLease) {
 	before, _ := g.state.HeldLease(l.ID)
 	g.call(&again)
 	if after, held := g.state.HeldLease(l.ID); held && !cmp.Equal(before, after) {
-		g.Fatalf("a repetition in a rest changed the lease: %s", cmp.Diff(before, after))
+		g.Fatalf("a repetition in a recovery pause changed the lease: %s", cmp.Diff(before, after))
 	}
 	g.drainEvents()
 }
@@ -556,26 +556,26 @@ func (g *generator) syncWallClock() {
 	g.state.SetTime(g.now, time.Unix(0, int64(g.now+g.wallOffset)))
 }
 
-// rest pauses all grants or only those with a limit for 3 s, as after a loss of data, and sometimes ends the pause
-// early. Or it holds the quotas for one request and one wait, as after a clean reboot.
-func (g *generator) rest() {
-	g.logStep("rest")
+// recoveryPause pauses all grants or only those with a limit for 3 s, as after a loss of data, and sometimes ends the
+// pause early. Or it holds the quotas for one request and one wait, as after a clean reboot.
+func (g *generator) recoveryPause() {
+	g.logStep("recovery pause")
 	switch g.random.IntN(4) {
 	case 0:
 		g.holdQuotas()
 		return
 	case 1:
 		g.floorEnd = g.now + 3*time.Second
-		g.state.RestLimits(g.floorEnd)
+		g.state.BeginLimitsPause(g.floorEnd)
 	default:
 		g.recoveryPauseEnd = g.now + 3*time.Second
-		g.state.Rest(g.recoveryPauseEnd)
+		g.state.BeginRecoveryPause(g.recoveryPauseEnd)
 	}
 	g.wait()
 	if g.random.oneIn(2) {
 		g.recoveryPauseEnd = g.now
 		g.floorEnd = g.now
-		g.state.EndRest(g.now)
+		g.state.EndRecoveryPause(g.now)
 	}
 }
 

@@ -71,7 +71,8 @@ func (g *generator) drawStay(r *modelRequest) {
 	r.SupersedeHolders = false
 }
 
-// leaveUncollected has a new poller refused in a short rest, and then releases the leases that are in its way.
+// leaveUncollected has a new poller refused in a short recovery pause, and then releases the leases that are in its
+// way.
 func (g *generator) leaveUncollected() {
 	least := pick(g.random, 1, 2, 2) // Requests for several semaphores are granted less often.
 	r := g.drawRequest()
@@ -80,7 +81,7 @@ func (g *generator) leaveUncollected() {
 	}
 	r.Wait = 0
 	g.recoveryPauseEnd = g.now + time.Millisecond
-	g.state.Rest(g.recoveryPauseEnd)
+	g.state.BeginRecoveryPause(g.recoveryPauseEnd)
 	g.sendAcquire(r)
 	g.passTime(time.Millisecond)
 	for slices.Contains(g.waiting, r) && len(g.leases(false /* uncollected */)) > 0 {

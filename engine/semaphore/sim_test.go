@@ -67,7 +67,7 @@ var operations = []struct {
 	{6, (*generator).promote},
 	{4, (*generator).setClock},
 	{1, (*generator).idle},
-	{1, (*generator).rest},
+	{1, (*generator).recoveryPause},
 	{1, (*generator).loseData},
 	{4, (*generator).failOver},
 }

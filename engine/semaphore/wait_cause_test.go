@@ -126,7 +126,7 @@ func TestManyShortQueuesAreCheckedInSlices(t *testing.T) {
 				s.Acquire(now, Acquire{ID: fmt.Sprint("waiter", i), Wants: wants, Wait: time.Hour})
 			}
 			s.Take()
-			s.Rest(now + time.Minute) // This changes the cause of every wait.
+			s.BeginRecoveryPause(now + time.Minute) // This changes the cause of every wait.
 
 			var toldPerWakeUp []int
 			for s.Next() < now+3*time.Second {

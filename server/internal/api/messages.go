@@ -295,7 +295,7 @@ func waitingOf(ref string, w *engine.Waiting) WaitingMessage {
 		AheadTotal: w.AheadTotal,
 		Place:      w.Place,
 		Paused:     w.Paused,
-		RestingMS:  w.Resting.Milliseconds(),
+		RestingMS:  w.RecoveryPause.Milliseconds(),
 		Estimate:   estimateOf(w.Estimate),
 		Obstacle:   obstacleOf(w.Obstacle),
 		Detail:     explainObstacle(w.Obstacle),

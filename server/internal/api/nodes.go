@@ -43,7 +43,7 @@ type Recovery struct {
 
 // RecoveryOf converts the engine's Recovery.
 func RecoveryOf(r engine.Recovery) Recovery {
-	return Recovery{r.Resting.Milliseconds(), r.LimitsOnly.Milliseconds(), r.AwaitsSave}
+	return Recovery{r.Pause.Milliseconds(), r.LimitsOnly.Milliseconds(), r.AwaitsSave}
 }
 
 // Node is a Redis server, or the local file.

@@ -37,10 +37,10 @@ func NoPermit(r *engine.Refusal) *Problem {
 		p.Detail += "; the semaphore is paused"
 	case r.Returning:
 		p.Detail += "; waiters from before the restart come first if they reconnect within seconds"
-	case r.Resting > 0:
+	case r.RecoveryPause > 0:
 		p.Detail += fmt.Sprintf(
 			"; nothing is granted for another %s: the nodes may have lost data, and earlier leases must end first",
-			max(time.Second, r.Resting.Round(time.Second)))
+			max(time.Second, r.RecoveryPause.Round(time.Second)))
 	case r.InUse > r.Limit:
 		p.Detail += "; the limit was lowered, and nothing is granted until usage is below it"
 	case r.Obstacle.Cause == semaphore.CauseBudget && !r.Paused:

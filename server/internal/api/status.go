@@ -91,7 +91,7 @@ func SemaphoreOf(s *engine.Semaphore) Semaphore {
 			OldestWaitMS:  st.OldestWait.Milliseconds(),
 			NextEndMS:     st.NextEnd.Milliseconds(),
 			GrantedTotal:  st.GrantedTotal,
-			RestingMS:     st.Resting.Milliseconds(),
+			RestingMS:     st.RecoveryPause.Milliseconds(),
 			AwaitsSave:    st.AwaitsSave,
 			Stalled:       st.Stalled,
 			LimitsStatus:  LimitsStatusOf(s),

@@ -162,7 +162,7 @@ func (c *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(leads, oneIf(leader.Self))
 	gauge(term, float64(leader.Term))
 	gauge(connected, oneIf(m.sources.Engine.Ready(cancelled) == nil))
-	gauge(recovery, m.sources.Engine.Resting().Seconds())
+	gauge(recovery, m.sources.Engine.RecoveryPause().Seconds())
 	gauge(awaitsSave, oneIf(m.sources.Engine.Recovery().AwaitsSave))
 	gauge(nodesFull, oneIf(m.sources.Engine.Full()))
 	m.collectQuotas(gauge)

@@ -38,7 +38,7 @@ func (ts *Topics) digestOf(v *engine.View, term int64) uint64 {
 	sum = hashNext(sum, ts.denials.DeniesEverybody(cmp.Or(sem.Template, sem.Name)))
 	st := &sem.Status
 	st.OldestWait, st.IdleFor, st.Starved = 0, 0, 0
-	st.Resting = min(1, st.Resting.Truncate(time.Millisecond))
+	st.RecoveryPause = min(1, st.RecoveryPause.Truncate(time.Millisecond))
 	st.Backoff = (st.Backoff + 999*time.Millisecond).Truncate(time.Second)
 	st.Obstacle.For = monitor.ShortFor(&sem)
 	if st.NextEnd > 0 {

@@ -181,10 +181,10 @@ func (r *reader) explainPaused(f *finding) {
 }
 
 func (r *reader) explainRecovering(f *finding) {
-	f.ForMS = f.sem.Status.Resting.Milliseconds()
+	f.ForMS = f.sem.Status.RecoveryPause.Milliseconds()
 	resume := Action{Kind: "resume_nodes", Command: cmdline.Format("nodes resume")}
 	switch {
-	case f.sem.Status.Resting > 0:
+	case f.sem.Status.RecoveryPause > 0:
 		resume.Text = "If permitd ps lists every job that runs"
 	case f.sem.Status.AwaitsSave:
 		resume.Text = "If Redis cannot save, and a power cut may undo what is spent"

@@ -61,7 +61,7 @@ func (s *scene) generate(r *rand.Rand) {
 		case n < 99:
 			s.disable(name, "0")
 		default:
-			s.state.Rest(s.now + time.Hour) // This is a recovery pause.
+			s.state.BeginRecoveryPause(s.now + time.Hour)
 		}
 		s.advanceWithPolls(time.Duration(1+r.IntN(20)) * time.Second)
 	}
@@ -193,7 +193,7 @@ func (s *scene) run(line string) error {
 	s.must(nil, flags.Parse(strings.Fields(line)[1:]))
 	verb, name, last := flags.Arg(0), flags.Arg(1), flags.Arg(2)
 	if verb == "nodes" && name == "resume" {
-		s.state.EndRest(s.now)
+		s.state.EndRecoveryPause(s.now)
 		return cmp.Or(s.asker.May(auth.ScopeOperate), s.asker.MayUseAll(nil))
 	}
 	err := cmp.Or(s.asker.May(auth.ScopeOperate), s.asker.MayUse(name))

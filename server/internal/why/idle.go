@@ -117,7 +117,7 @@ func (r *reader) forecast(sem *engine.Semaphore) string {
 		f.sayFull()
 		r.explainUncollected(f, leases)
 		// Stopping a holder lets somebody in only if nothing else is in the way.
-		if !d.Paused && st.Resting == 0 && !st.AwaitsSave && st.Backoff == 0 && !hasSpentBudget {
+		if !d.Paused && st.RecoveryPause == 0 && !st.AwaitsSave && st.Backoff == 0 && !hasSpentBudget {
 			r.offerRoom(f, leases, 1)
 		}
 		f.sayActions()

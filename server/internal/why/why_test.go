@@ -152,7 +152,7 @@ var examples = map[string]func(s *scene){
 	},
 	"recovering": func(s *scene) {
 		s.put("db", engine.Definition{Limit: 1})
-		s.state.Rest(s.now + time.Hour)
+		s.state.BeginRecoveryPause(s.now + time.Hour)
 		s.acquire("my-job", "db")
 	},
 	"nested": func(s *scene) {

@@ -144,9 +144,9 @@ func (f *finding) sayBackoff() {
 // sayRecovery says whether a semaphore waits for the end of a recovery pause, and whether it waits for a save.
 func (f *finding) sayRecovery() {
 	st := &f.sem.Status
-	if st.Resting > 0 {
+	if st.RecoveryPause > 0 {
 		f.say("%s grants nothing for another %s: the nodes may have lost data, and earlier leases must end first.",
-			f.Semaphore, durationText(st.Resting))
+			f.Semaphore, durationText(st.RecoveryPause))
 	}
 	if st.AwaitsSave {
 		f.say("%s has a quota, and grants nothing until Redis has saved a snapshot.", f.Semaphore)
