@@ -74,11 +74,11 @@ type clients struct {
 	// renewing has the requests whose leases this server renews, by lease ID.
 	renewing map[string]*Request
 	renewals renewals
-	// memoryQuota limits the estimated bytes of the requests, by user.
-	memoryQuota semaphore.Quota
-	// inflightQuota limits the number of unanswered commands about existing leases, such as renewals. Their callers
-	// need no API token, so there may be no user to charge, and the quota counts by lease ID.
-	inflightQuota semaphore.Quota
+	// memoryAllowance limits the estimated bytes of the requests, by user.
+	memoryAllowance semaphore.Allowance
+	// inflightAllowance limits the number of unanswered commands about existing leases, such as renewals. Their callers
+	// need no API token, so there may be no user to charge, and the allowance counts by lease ID.
+	inflightAllowance semaphore.Allowance
 	// receipts has the receipts that the leader still owes, oldest first. See clients_backlog.go.
 	receipts []receipt
 }
@@ -91,7 +91,7 @@ type sentCommand struct {
 	// done is called with the answer, or with err if there will be none. For an acquire it is called with each answer.
 	// It is nil if nobody waits for the answer.
 	done func(a *answer, err error)
-	// charge is the command's part of a quota. It is released when the command leaves clients.unanswered.
+	// charge is the command's part of an allowance. It is released when the command leaves clients.unanswered.
 	charge semaphore.Charge
 }
 

@@ -8,8 +8,9 @@ import (
 )
 
 // Clients can send faster than the leader answers. So every command that a client causes is charged to
-// clients.memoryQuota or clients.inflightQuota until it is answered. That bounds all queues on its way: the unanswered
-// commands of its server, the connection to the leader, the inbox, the policy workers and the uncommitted batches.
+// clients.memoryAllowance or clients.inflightAllowance until it is answered. That bounds all queues on its way: the
+// unanswered commands of its server, the connection to the leader, the inbox, the policy workers and the uncommitted
+// batches.
 const (
 	// inflightMax limits the unanswered renewals, releases and attachments of one server.
 	inflightMax = 100_000
@@ -23,25 +24,25 @@ var errBacklog = &Error{
 	Detail: "too many renewals and releases are under way; try again in a second",
 }
 
-// Quotas returns the use of the server's own resources, under three keys. "memory" is in estimated bytes, "balances" is
-// the part of that memory for the balances of budgets, and "semaphores" counts those that requests have created. A
-// server that does not lead returns only the memory of its own clients' requests.
-func (e *Engine) Quotas(ctx context.Context) map[string]semaphore.QuotaStatus {
-	read := func(l *leader, _ time.Duration) (map[string]semaphore.QuotaStatus, error) {
-		memory, semaphores := l.state.Quotas()
-		return map[string]semaphore.QuotaStatus{
+// Allowances returns the use of the server's own resources, under three keys. "memory" is in estimated bytes,
+// "balances" is the part of that memory for the balances of budgets, and "semaphores" counts those that requests have
+// created. A server that does not lead returns only the memory of its own clients' requests.
+func (e *Engine) Allowances(ctx context.Context) map[string]semaphore.AllowanceStatus {
+	read := func(l *leader, _ time.Duration) (map[string]semaphore.AllowanceStatus, error) {
+		memory, semaphores := l.state.Allowances()
+		return map[string]semaphore.AllowanceStatus{
 			"memory":     memory,
-			"balances":   l.state.BalanceQuota(),
+			"balances":   l.state.BalanceAllowance(),
 			"semaphores": semaphores,
 		}, nil
 	}
-	quotas, err := runOnLeader(ctx, e, returnAtOnce, read)
+	allowances, err := runOnLeader(ctx, e, returnAtOnce, read)
 	if err == nil {
-		return quotas
+		return allowances
 	}
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	return map[string]semaphore.QuotaStatus{"memory": e.clients.memoryQuota.Status()}
+	return map[string]semaphore.AllowanceStatus{"memory": e.clients.memoryAllowance.Status()}
 }
 
 // RateRoomUsed returns the users who are running out of room for names with a rate; see semaphore.State.RateRoomUsed.
@@ -54,13 +55,13 @@ func (e *Engine) RateRoomUsed(ctx context.Context) map[string]float64 {
 }
 
 // FreezeMemory is for a process that is short of memory although its estimated use is below Config.MaxBytes. The given
-// user may no longer raise the estimate, and others may raise it only a little (see semaphore.Quota.Freeze). This
+// user may no longer raise the estimate, and others may raise it only a little (see semaphore.Allowance.Freeze). This
 // lasts, also through elections, until FreezeMemory is called with "".
 func (e *Engine) FreezeMemory(user string) {
 	e.frozenUser.Store(user)
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	e.clients.memoryQuota.Freeze(user)
+	e.clients.memoryAllowance.Freeze(user)
 }
 
 // ErrNodesFull refuses a new request while the nodes are at their memory limit. Requests that already wait are still

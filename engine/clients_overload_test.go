@@ -77,8 +77,8 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 					}
 				}
 				skip(75 * time.Minute) // The leases expire, and then the unused semaphores are dropped.
-				q := follower.Quotas(t.Context())
-				usedByClients := follower.clients.memoryQuota.Used() + follower.clients.inflightQuota.Used()
+				q := follower.Allowances(t.Context())
+				usedByClients := follower.clients.memoryAllowance.Used() + follower.clients.inflightAllowance.Used()
 				if q["memory"].Used+q["semaphores"].Used+usedByClients != 0 {
 					t.Errorf("still charged when all has expired: %+v", q)
 				}
@@ -88,14 +88,14 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 }
 
 // A client floods a server whose leader is silent. An acquire counts as just over 2,000 bytes, so fewer than 50 fit
-// into MaxBytes, and each adds a cancel. 40 renewals fill inflightQuota. The renewal of another lease must still be
-// admitted, from the reserve that a quota has beyond its limit.
+// into MaxBytes, and each adds a cancel. 40 renewals fill inflightAllowance. The renewal of another lease must still be
+// admitted, from the reserve that an allowance has beyond its limit.
 func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
 		flooded := requestLease(e, mutexRequest("a", noWait), notRenewed).awaitGrant(t)
 		other := requestLease(e, mutexRequest("b", noWait), notRenewed).awaitGrant(t)
-		e.clients.inflightQuota.Limit = 40
+		e.clients.inflightAllowance.Limit = 40
 		working, stalled := e.clients.link, &countingLink{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
@@ -112,7 +112,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 			t.Errorf("renewing another lease: got %v, want no error", err)
 		}
 		synctest.Wait()
-		if e.clients.memoryQuota.Used()+e.clients.inflightQuota.Used() != 0 {
+		if e.clients.memoryAllowance.Used()+e.clients.inflightAllowance.Used() != 0 {
 			t.Error("answered commands are still charged")
 		}
 	})

@@ -85,7 +85,7 @@ func TestAttachmentsCountTowardsTheBacklog(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		connectFakeLeader(e)
-		e.clients.inflightQuota.Charge(lease.ID, inflightMax-1)
+		e.clients.inflightAllowance.Charge(lease.ID, inflightMax-1)
 		attachAs(e, lease.Secret, Call{})
 
 		if event := attachAs(e, lease.Secret, Call{}).lastEvent(); !errors.Is(event.Failed, semaphore.ErrOverloaded) {

@@ -68,8 +68,8 @@ func TestNothingPilesUpWhileThereIsNoLeader(t *testing.T) {
 	})
 }
 
-// Only an acquire that a leader may have seen needs a cancel, which keeps the request's part of the quota.
-func TestARequestThatEndsInAnOutageKeepsQuotaOnlyIfItWasSent(t *testing.T) {
+// Only an acquire that a leader may have seen needs a cancel, which keeps the request's part of the allowance.
+func TestARequestThatEndsInAnOutageKeepsAllowanceOnlyIfItWasSent(t *testing.T) {
 	for name, test := range map[string]struct {
 		askAfter, endAfter time.Duration
 		wantCancels        int
@@ -92,11 +92,11 @@ func TestARequestThatEndsInAnOutageKeepsQuotaOnlyIfItWasSent(t *testing.T) {
 					end(r.Request)
 
 					e.clients.mu.Lock()
-					got := e.clients.memoryQuota.UsedBy(r.acquire.Holder.Principal)
+					got := e.clients.memoryAllowance.UsedBy(r.acquire.Holder.Principal)
 					want := test.wantCancels * r.acquire.Footprint()
 					e.clients.mu.Unlock()
 					if got != want {
-						t.Errorf("the request keeps %d bytes of the quota, want %d", got, want)
+						t.Errorf("the request keeps %d bytes of the allowance, want %d", got, want)
 					}
 					wire.Set(nil)
 					time.Sleep(10 * time.Second)

@@ -79,7 +79,7 @@ func sendLeaseCommand[T any](
 	}
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	if !e.clients.inflightQuota.Admits(ref.ID, 1) {
+	if !e.clients.inflightAllowance.Admits(ref.ID, 1) {
 		done(none, errBacklog)
 		return
 	}
@@ -94,7 +94,7 @@ func sendLeaseCommand[T any](
 		}
 	})
 	if n != 0 { // The number 0 means that the command has failed already.
-		e.clients.unanswered[n].charge = e.clients.inflightQuota.Charge(ref.ID, 1)
+		e.clients.unanswered[n].charge = e.clients.inflightAllowance.Charge(ref.ID, 1)
 	}
 }
 

@@ -196,7 +196,7 @@ func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
 		time.Sleep(2 * lease.TTL)
 
 		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
-		if got := e.clients.inflightQuota.Used(); got != 0 {
+		if got := e.clients.inflightAllowance.Used(); got != 0 {
 			t.Errorf("got %d commands that count as under way, want none", got)
 		}
 	})

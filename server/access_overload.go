@@ -18,8 +18,9 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// This file keeps one user from taking all connections or all memory of the server. Each shared resource has a quota.
-// When one runs out, the "heaviest" user, who has the most of it, is refused first. Package admission counts the use.
+// This file keeps one user from taking all connections or all memory of the server. Each shared resource has an
+// allowance. When one runs out, the "heaviest" user, who has the most of it, is refused first. Package admission counts
+// the use.
 
 // admit enforces the user's limits on buffers, connections and requests for permits. It must run after checkToken.
 func (s *Server) admit(scope string) echo.MiddlewareFunc {
@@ -50,7 +51,7 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *au
 	if scope == auth.ScopeNone && !isPeer {
 		return nil
 	}
-	// Assign counts the connection against the user's quota. It admits another server even beyond the quota.
+	// Assign counts the connection against the user's allowance. It admits another server even beyond the allowance.
 	admitted := admission.ConnOf(r).Assign(who.Name, isPeer)
 	if admitted {
 		return nil
@@ -69,8 +70,8 @@ func (s *Server) admitConnection(w http.ResponseWriter, r *http.Request, who *au
 func (s *Server) SetLowMemory(low bool) {
 	frozenUser := ""
 	if low {
-		quotas := s.quotas()
-		frozenUser = admission.Heaviest(quotas["memory"], quotas["connections"])
+		allowances := s.allowances()
+		frozenUser = admission.Heaviest(allowances["memory"], allowances["connections"])
 		runtimeLimit := debug.SetMemoryLimit(-1) // A negative argument only reads the limit.
 		s.log.Warn("memory is low: the heaviest user gets no more connections, waiters or leases",
 			"user", frozenUser, "limit_mib", min(int64(s.cfg.MemoryLimit), runtimeLimit)>>20)
@@ -96,17 +97,17 @@ func (s *Server) CloseIdleConnections() {
 // PermitdManyRateNames has the same threshold.
 const rateRoomWarned = 0.8
 
-// warnOfOverload logs a warning if the nodes are full, one for each quota that is nine tenths used, and one for each
-// user who is running out of names with a rate. It repeats each warning at most once a minute. warned has the time of
-// the last warning for each resource, and is updated.
+// warnOfOverload logs a warning if the nodes are full, one for each allowance that is nine tenths used, and one for
+// each user who is running out of names with a rate. It repeats each warning at most once a minute. warned has the time
+// of the last warning for each resource, and is updated.
 func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
-	quotas := s.quotas()
+	allowances := s.allowances()
 	if s.engine.Full() && now.Sub(warned["nodes"]) >= time.Minute {
 		warned["nodes"] = now
 		s.log.Warn("the nodes are at their maxmemory: the heaviest user gets no new leases",
-			"user", quotas["memory"].Heaviest)
+			"user", allowances["memory"].Heaviest)
 	}
-	for resource, q := range quotas {
+	for resource, q := range allowances {
 		if q.Limit > 0 && q.Used >= q.Limit-q.Limit/10 && now.Sub(warned[resource]) >= time.Minute {
 			warned[resource] = now
 			s.log.Warn("a limit is nearly reached; beyond it the heaviest user is refused first",
@@ -125,14 +126,14 @@ func (s *Server) warnOfOverload(warned map[string]time.Time, now time.Time) {
 	}
 }
 
-// quotas returns the use of each shared resource.
-func (s *Server) quotas() map[string]semaphore.QuotaStatus {
+// allowances returns the use of each shared resource.
+func (s *Server) allowances() map[string]semaphore.AllowanceStatus {
 	ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 	defer cancel()
-	quotas := s.engine.Quotas(ctx)
-	quotas["buffers"] = s.buffers.Status()
-	quotas["connections"] = s.gate.Status()
-	return quotas
+	allowances := s.engine.Allowances(ctx)
+	allowances["buffers"] = s.buffers.Status()
+	allowances["connections"] = s.gate.Status()
+	return allowances
 }
 
 // listing wraps a handler that returns a list. Lists are expensive, so only admission.ListingsMax are built for a user

@@ -297,7 +297,7 @@ func (s *Server) buildPartsOnEngine() {
 	s.metrics.Attach(s.ctx, monitor.Sources{
 		Engine:   s.engine,
 		Policies: s.cfg.Policies,
-		Quotas:   s.quotas,
+		Quotas:   s.allowances,
 		Channels: s.channels.Count,
 	})
 }

@@ -262,7 +262,7 @@ func (b *bench) templateSize() {
 				}
 			}
 			took[i] = append(took[i], time.Since(began)/names)
-			memory, _ := r.Quotas()
+			memory, _ := r.Allowances()
 			stored[i] = float64(bytes) / names
 			estimate[i] = float64(memory.Used)
 		}

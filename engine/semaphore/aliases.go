@@ -43,13 +43,13 @@ type (
 	// NameCount says how often a share or a name was over a limit.
 	NameCount = observation.NameCount
 
-	// Quota counts what each user has of a resource of the server. Near its limit, the heaviest users are refused
+	// Allowance counts what each user has of a resource of the server. Near its limit, the heaviest users are refused
 	// first.
-	Quota = overload.Quota
-	// Charge is an amount that counts against a Quota until it is released.
+	Allowance = overload.Allowance
+	// Charge is an amount that counts against an Allowance until it is released.
 	Charge = overload.Charge
-	// QuotaStatus is a snapshot of a Quota, in its unit.
-	QuotaStatus = overload.QuotaStatus
+	// AllowanceStatus is a snapshot of an Allowance, in its unit.
+	AllowanceStatus = overload.AllowanceStatus
 )
 
 // ParseSlots reads what Slots.String writes. Spans that are out of order, touch or overlap are an error.

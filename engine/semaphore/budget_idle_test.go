@@ -104,7 +104,7 @@ func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 		if e.Granted == nil {
 			w.Errorf("an unrelated lock got %v, want a grant", e.Failed)
 		}
-		if _, created := w.state.Quotas(); created.Used != 1 {
+		if _, created := w.state.Allowances(); created.Used != 1 {
 			w.Errorf("%d count against the limit of semaphores, want only the lock", created.Used)
 		}
 		w.run(2 * time.Hour)
@@ -113,7 +113,7 @@ func TestIdleBalancesLastUntilTheyAreFull(t *testing.T) {
 			w.checkBalance(owner(i), 100-60+2) // One token refills each hour.
 		}
 		w.run(101 * time.Hour)
-		if memory, _ := w.state.Quotas(); memory.Used != 0 || w.balanceRecords() != 0 {
+		if memory, _ := w.state.Allowances(); memory.Used != 0 || w.balanceRecords() != 0 {
 			w.Errorf("%d bytes and %d records are left, want none", memory.Used, w.balanceRecords())
 		}
 	})

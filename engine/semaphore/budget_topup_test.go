@@ -148,11 +148,11 @@ func TestBeyondTheLimitTheOldestKeyIsForgottenAndKeysCountAsMemory(t *testing.T)
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "put api quota=10/day")
-	without, _ := w.Quotas()
+	without, _ := w.Allowances()
 	invoice := func(i int) TopUp { return TopUp{Budget: "quota", Amount: 1, Key: fmt.Sprint(i)} }
 	expectKeys := func(when string, want int) {
 		t.Helper()
-		memory, _ := w.Quotas()
+		memory, _ := w.Allowances()
 		if got := memory.Used - without.Used; got != want*topUpKeyBytes {
 			t.Errorf("%s: the keys take %d bytes, want %d", when, got, want*topUpKeyBytes)
 		}

@@ -252,8 +252,8 @@ func TestAFirstRateNeedsLessThanHalfOfTheMemory(t *testing.T) {
 	}
 }
 
-// The quota of balances is for tenants and for the names of templates. A caller's rate counts with its semaphore.
-func TestAFullQuotaOfBalancesRefusesNoRateInARequest(t *testing.T) {
+// The allowance of balances is for tenants and for the names of templates. A caller's rate counts with its semaphore.
+func TestAFullAllowanceOfBalancesRefusesNoRateInARequest(t *testing.T) {
 	w := newWorkload(t)
 	w.define("t/*", definitionWithRate(perDay(5)))
 	w.state.balances.Limit = 1

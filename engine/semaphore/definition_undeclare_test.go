@@ -106,11 +106,11 @@ func TestAnAdoptionDropsTheBalancesOfAllTenantsImmediately(t *testing.T) {
 		w.consumeAt("db", fmt.Sprint("tenant", i), 0)
 	}
 	w.mustDeleteTemplate("d*")
-	before := w.state.BalanceQuota().Used
+	before := w.state.BalanceAllowance().Used
 
 	w.expectKind("the adoption", w.consumeAt("db", "anna", 0, func(a *Acquire) { a.Limit = 5 }), nil)
 
-	if after := w.state.BalanceQuota().Used; before == 0 || after != 0 {
+	if after := w.state.BalanceAllowance().Used; before == 0 || after != 0 {
 		t.Errorf("got %d bytes of balances before the adoption and %d after it, want some and then none", before, after)
 	}
 }

@@ -12,7 +12,7 @@ var (
 	ErrWeight           = &Error{Kind: "weight_exceeds_limit"}
 	ErrTooManyWaiters   = &Error{Kind: "too_many_waiters"}
 	ErrTooMany          = &Error{Kind: "too_many_semaphores"}
-	// ErrOverloaded means that the server is short of a resource such as memory. See Quota.
+	// ErrOverloaded means that the server is short of a resource such as memory. See Allowance.
 	ErrOverloaded = apierror.ErrOverloaded
 	// ErrSuperseded means that a retry of the request, or a newer request of its Acquire.Supersede group, took over.
 	ErrSuperseded = &Error{Kind: "superseded"}

@@ -20,7 +20,7 @@ import (
 //
 //   - login/anna was used within the last minute, so it stays, although its bucket is full (memory_forget_early.go).
 //   - search/bob is new, and its route is small. It gets in by a reserve of 6,250 names, which routes share as users
-//     share that of a Quota. So search/ can get 5,000 names, and a third route 1,000.
+//     share that of an Allowance. So search/ can get 5,000 names, and a third route 1,000.
 //   - login/carl has paused, and was forgotten. The leader still has a hash of the name, and admits it as overflow.
 //   - login/dora is new, and is refused, unless its rate is quick. Then it is admitted as overflow too, but leaves
 //     as soon as it has refilled, and has been idle for a second.

@@ -155,7 +155,7 @@ func TestTheMemoryOfForgottenNamesIsBounded(t *testing.T) {
 	}
 }
 
-// Each case leaves a crowd less memory than its own quota would allow.
+// Each case leaves a crowd less memory than its own allowance would allow.
 func TestACrowdThatFillsTheMemoryStopsOnlyNewNames(t *testing.T) {
 	const limit = 4 << 20
 	for shortage, cause := range map[string]func(*State){

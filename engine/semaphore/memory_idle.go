@@ -98,9 +98,9 @@ func (s *State) unload(sem *semaphore) {
 
 // countCreated counts a semaphore that was created on use against the limit of such semaphores. One that can be
 // unloaded at any time counts in State.idle instead, so that it keeps nobody from creating another.
-// The bytes of any semaphore move to the quota that its current definition calls for.
+// The bytes of any semaphore move to the allowance that its current definition calls for.
 func (s *State) countCreated(sem *semaphore) {
-	names, memory := s.quotasOf(sem)
+	names, memory := s.allowancesOf(sem)
 	if inRoom := names == &s.rateNames; inRoom && sem.route == nil && sem.created.Amount() > 0 {
 		s.joinRoute(sem)
 	} else if !inRoom && sem.route != nil {
@@ -113,9 +113,9 @@ func (s *State) countCreated(sem *semaphore) {
 	overload.Move(&sem.memory, memory)
 }
 
-// quotasOf returns the quotas that count sem and its bytes. A name with a rate counts in the room for rates, unless it
-// is declared, or has the rate from a template.
-func (s *State) quotasOf(sem *semaphore) (names, memory *Quota) {
+// allowancesOf returns the allowances that count sem and its bytes. A name with a rate counts in the room for rates,
+// unless it is declared, or has the rate from a template.
+func (s *State) allowancesOf(sem *semaphore) (names, memory *Allowance) {
 	if !sem.declared && (sem.hasAddedRates() || (sem.template == "" && sem.def.HasBudgets())) {
 		return &s.rateNames, &s.rateMemory
 	}

@@ -10,12 +10,12 @@ import (
 )
 
 // The leader has all waiters, leases and semaphores in memory, so callers could exhaust that memory. This file
-// estimates the footprint of each in bytes, and refuses new ones at a limit. A Quota counts the footprints by user.
-// Beyond its limit it has a small reserve for users who have little, so that one greedy user does not lock out the
-// others.
+// estimates the footprint of each in bytes, and refuses new ones at a limit. An Allowance counts the footprints by
+// user. Beyond its limit it has a small reserve for users who have little, so that one greedy user does not lock out
+// the others.
 //
 // A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of a
-// template's idle semaphores (memory_idle.go), outlive all requests. So they have their own Quota within the limit.
+// template's idle semaphores (memory_idle.go), outlive all requests. So they have their own Allowance within the limit.
 
 // Estimates of live memory in bytes, over all layers of a server. engine/RATIONALE.md says why it is not measured.
 const (
@@ -125,16 +125,17 @@ func (s *State) footprint(sem *semaphore) int {
 }
 
 // LimitMemory limits the estimated bytes of waiters, leases and semaphores. 0 means no limit. New ones that do not fit
-// fail with ErrOverloaded. The balances of shares and of idle names get three quarters of the limit, see BalanceQuota.
+// fail with ErrOverloaded. The balances of shares and of idle names get three quarters of the limit, see
+// BalanceAllowance.
 func (s *State) LimitMemory(bytes int) {
 	s.memoryMax = bytes
 	s.balances.Limit = bytes - bytes/4
 	s.memory.Limit = s.memoryLimit()
 }
 
-// memoryLimit returns the limit from LimitMemory, plus the bytes by which the balances exceed their quota. A leader of
-// an earlier release, or with more memory, may have admitted those balances, and they must not keep requests out. A new
-// leader raises its limit in this way, and admit lowers the limit again as the balances go.
+// memoryLimit returns the limit from LimitMemory, plus the bytes by which the balances exceed their allowance. A leader
+// of an earlier release, or with more memory, may have admitted those balances, and they must not keep requests out. A
+// new leader raises its limit in this way, and admit lowers the limit again as the balances go.
 func (s *State) memoryLimit() int {
 	if s.memoryMax == 0 {
 		return 0
@@ -142,21 +143,21 @@ func (s *State) memoryLimit() int {
 	return s.memoryMax + max(0, s.balances.Used()-s.balances.Ceiling())
 }
 
-// BalanceQuota returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests
+// BalanceAllowance returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests
 // that would add a balance fail with ErrOverloaded.
-func (s *State) BalanceQuota() QuotaStatus { return s.balances.Status() }
+func (s *State) BalanceAllowance() AllowanceStatus { return s.balances.Status() }
 
-// FreezeMemory stops the user culprit from raising the memory in use, until it is called with "". See Quota.Freeze.
+// FreezeMemory stops the user culprit from raising the memory in use, until it is called with "". See Allowance.Freeze.
 func (s *State) FreezeMemory(culprit string) { s.memory.Freeze(culprit) }
 
-// Quotas returns the estimated bytes in use, and the number of semaphores that were created on use.
-func (s *State) Quotas() (memory, semaphores QuotaStatus) {
+// Allowances returns the estimated bytes in use, and the number of semaphores that were created on use.
+func (s *State) Allowances() (memory, semaphores AllowanceStatus) {
 	return s.memory.Status(), s.created.Status()
 }
 
 // RefuseNew makes new requests fail with err, as when the nodes are full, until it is called with nil. Waiters that
-// come back with their Arrival are exempt. Users who have little still get a reserve, as in a Quota whose limit is the
-// size of the state when the refusals began. Tombstones do not count, since they are small on the nodes.
+// come back with their Arrival are exempt. Users who have little still get a reserve, as in an Allowance whose limit is
+// the size of the state when the refusals began. Tombstones do not count, since they are small on the nodes.
 func (s *State) RefuseNew(err *Error) {
 	if s.refusal == nil {
 		s.refusalSize = s.memory.Used() - s.tombstoneMemory.Used()
@@ -208,7 +209,7 @@ func (s *State) freeMemory(a *Acquire, size int, needed []*semaphore, rateUnused
 
 // admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
 // balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
-// all others. They get neither more than the quota of balances, nor the last part of the memory.
+// all others. They get neither more than the allowance of balances, nor the last part of the memory.
 //
 // Dropping the oldest balance instead would let its owner spend the same budget twice.
 func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {

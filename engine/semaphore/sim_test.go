@@ -635,7 +635,7 @@ func (g *generator) checkNothingIsLeft() {
 	maps.DeleteFunc(g.records, func(key, _ string) bool { // Global records, such as the fence, and revisions stay.
 		return !strings.Contains(key, "/") || strings.HasPrefix(key, revisionPrefix)
 	})
-	if memory, created := s.Quotas(); len(g.records)+memory.Used+created.Used > 0 || s.Next() != Never {
+	if memory, created := s.Allowances(); len(g.records)+memory.Used+created.Used > 0 || s.Next() != Never {
 		g.Fatalf("left: %q, %+v, %+v, and an alarm at %v", g.records, memory, created, s.Next())
 	}
 	inMaps := len(s.requests) + len(s.keys) + len(s.calls) + len(s.firstIDs) + len(s.groups) + len(s.subqueues)

@@ -37,7 +37,7 @@ type Host struct {
 	// Now never goes back.
 	Now func() time.Duration
 	// Memory is charged the estimated bytes of the balances.
-	Memory *overload.Quota
+	Memory *overload.Allowance
 	// Store gets the records during Ledger.Flush. The value "" deletes one.
 	Store func(key, value string)
 	// Rules returns the present rules of a balance. A balance without budgets is dropped.

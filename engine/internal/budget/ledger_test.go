@@ -21,7 +21,7 @@ type host struct {
 	t       *testing.T
 	now     time.Duration
 	rules   Rules
-	memory  overload.Quota
+	memory  overload.Allowance
 	records map[string]string
 }
 
@@ -39,7 +39,7 @@ func (h *host) failover() {
 	if h.Ledger != nil {
 		h.Flush()
 	}
-	h.memory = overload.Quota{}
+	h.memory = overload.Allowance{}
 	h.Ledger = NewLedger(Host{
 		Now: func() time.Duration { return h.now }, Memory: &h.memory, Rules: func(string) Rules { return h.rules },
 		Store: func(key, value string) {

@@ -37,7 +37,7 @@ type Tombstone struct {
 
 // Set is the tombstones of a state. It is not safe for concurrent use.
 type Set struct {
-	memory     *overload.Quota
+	memory     *overload.Allowance
 	store      func(key, value string)
 	index      index
 	blocks     []block // blocks has the oldest first.
@@ -57,7 +57,7 @@ type block struct {
 
 // NewSet returns an empty set that charges memory for its tombstones, and passes changed records to store; "" deletes
 // one.
-func NewSet(memory *overload.Quota, store func(key, value string)) *Set {
+func NewSet(memory *overload.Allowance, store func(key, value string)) *Set {
 	return &Set{memory: memory, store: store}
 }
 
@@ -125,7 +125,7 @@ func (ts *Set) Add(now time.Duration, user string, id, key uint64, t Tombstone) 
 }
 
 // charge counts a tombstone of a user until the block expires.
-func (b *block) charge(memory *overload.Quota, user string) {
+func (b *block) charge(memory *overload.Allowance, user string) {
 	for i := range b.charges {
 		if c := &b.charges[i]; c.User() == user {
 			c.Resize(c.Amount() + Bytes)

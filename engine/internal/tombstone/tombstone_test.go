@@ -26,7 +26,7 @@ func (r records) store(key, value string) {
 // load returns the set that a new leader makes of the records.
 func (r records) load(t *testing.T) *Set {
 	t.Helper()
-	set := NewSet(&overload.Quota{}, r.store)
+	set := NewSet(&overload.Allowance{}, r.store)
 	for _, key := range slices.Sorted(maps.Keys(r)) {
 		if err := set.Load(key, r[key], endings); err != nil {
 			t.Fatal(err)
@@ -37,7 +37,7 @@ func (r records) load(t *testing.T) *Set {
 
 func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) {
 	const count, step = 5000, 50 * time.Microsecond // several records, some of them written twice
-	var memory overload.Quota
+	var memory overload.Allowance
 	stored := records{}
 	first := NewSet(&memory, stored.store)
 	stone := func(i int) Tombstone { return Tombstone{uint32(i), uint8(i % endings)} }
@@ -78,7 +78,7 @@ func TestATombstoneIsFoundByIDAndKeyForAMinuteAlsoByTheNextLeader(t *testing.T) 
 
 func TestARecordThatIsCutOffOrHasAnUnknownEndingIsRefused(t *testing.T) {
 	stored := records{}
-	set := NewSet(&overload.Quota{}, stored.store)
+	set := NewSet(&overload.Allowance{}, stored.store)
 	set.Add(0, "", Hash("id"), 0, Tombstone{Ending: endings - 1})
 	set.Flush()
 	record := stored["e/000000000000"]
@@ -96,7 +96,7 @@ func TestARecordThatIsCutOffOrHasAnUnknownEndingIsRefused(t *testing.T) {
 
 func TestALaterTombstoneOutlastsTheOneThatItReplaces(t *testing.T) {
 	for _, later := range []time.Duration{time.Second, Kept / 2} {
-		set := NewSet(&overload.Quota{}, records{}.store)
+		set := NewSet(&overload.Allowance{}, records{}.store)
 		set.Add(0, "", Hash("id"), 0, Tombstone{Fingerprint: 1})
 		set.Add(later, "", Hash("id"), 0, Tombstone{Fingerprint: 2})
 		for _, now := range []time.Duration{later, Kept, later + Kept - 1} {
@@ -111,7 +111,7 @@ func TestALaterTombstoneOutlastsTheOneThatItReplaces(t *testing.T) {
 func TestUnderSteadyTrafficEachTombstoneIsFoundForAMinuteAndThenForgotten(t *testing.T) {
 	const step = time.Second // Each tombstone gets a record of its own.
 	stored := records{}
-	set := NewSet(&overload.Quota{}, stored.store)
+	set := NewSet(&overload.Allowance{}, stored.store)
 	for now := time.Duration(0); now < 4*Kept; now += step {
 		set.Expire(now)
 		set.Add(now, "", Hash(now.String()), 0, Tombstone{})
@@ -135,7 +135,7 @@ func TestTheMemoryOfABurstIsFreedWhileLightTrafficGoesOn(t *testing.T) {
 		return int(stats.HeapAlloc)
 	}
 	random := rand.New(rand.NewPCG(1, 1))
-	set := NewSet(&overload.Quota{}, func(string, string) {})
+	set := NewSet(&overload.Allowance{}, func(string, string) {})
 	before := liveBytes()
 	for range 200_000 {
 		set.Add(0, "", random.Uint64(), random.Uint64(), Tombstone{})

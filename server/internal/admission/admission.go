@@ -5,12 +5,12 @@
 //   - bytes of large messages that are half sent or half received: [Buffers]
 //   - HTTP requests for permits in flight: [Inflight]
 //   - concurrent requests for lists: [Listings]
-//   - waiters, leases and semaphores: the quotas of engine/semaphore, on the leader; [StateBytes] gives their size
+//   - waiters, leases and semaphores: the allowances of engine/semaphore, on the leader; [StateBytes] gives their size
 //   - requests, watches and unread messages of one lease channel: server/channel.go
 //   - memory of the process: package memlimit watches it, and the server then gives the [Heaviest] user no more
 //
-// A quota counts how much of a resource each user has. Up to its limit, it admits everybody. Beyond the limit it has a
-// reserve of an eighth, in which it refuses the heaviest users first.
+// An allowance counts how much of a resource each user has. Up to its limit, it admits everybody. Beyond the limit it
+// has a reserve of an eighth, in which it refuses the heaviest users first.
 //
 // All types are safe for concurrent use.
 package admission
@@ -27,7 +27,7 @@ const (
 	// baseBytes is what a server needs without clients, including its log of recent batches.
 	baseBytes = 32 << 20
 	// statePercent is the part of the memory above baseBytes that waiters, leases and semaphores may take. What remains
-	// is for their quota's reserve, for connections and for garbage.
+	// is for their allowance's reserve, for connections and for garbage.
 	statePercent = 60
 	// clusterPercent replaces statePercent if there are other servers, because a new leader loads and renews all
 	// leases while it still has its copies of its own clients' leases.
@@ -62,7 +62,7 @@ func MaxConnections(wanted, memory int) int {
 }
 
 // Heaviest returns the user who has the most memory, in the state or in connections.
-func Heaviest(state, connections semaphore.QuotaStatus) string {
+func Heaviest(state, connections semaphore.AllowanceStatus) string {
 	if connections.HeaviestUsed*connectionBytes > state.HeaviestUsed {
 		return cmp.Or(connections.Heaviest, anonymous)
 	}

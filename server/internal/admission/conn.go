@@ -34,8 +34,8 @@ type Gate struct {
 	handshakes handshakeQueue
 
 	// mu guards the fields below.
-	mu    sync.Mutex
-	quota semaphore.Quota
+	mu        sync.Mutex
+	allowance semaphore.Allowance
 	// spare has the oldest connection first.
 	spare []*Conn
 }
@@ -67,15 +67,15 @@ type gatedListener struct {
 func (g *Gate) SetLimit(connections int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.quota.Limit = connections
-	g.quota.Max = max(connections, fileLimit()-otherFiles/2)
+	g.allowance.Limit = connections
+	g.allowance.Max = max(connections, fileLimit()-otherFiles/2)
 }
 
 // Freeze is for when memory is low. It gives user no more connections, and other users only a few. "" ends the freeze.
 func (g *Gate) Freeze(user string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.quota.Freeze(user)
+	g.allowance.Freeze(user)
 }
 
 // Listener returns a listener whose connections the gate counts.
@@ -96,13 +96,13 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, gate: g, user: anonymous}
 	var oldest *Conn
 	g.mu.Lock()
-	if !g.quota.Full() {
-		c.charge = g.quota.Charge(c.user, 1)
+	if !g.allowance.Full() {
+		c.charge = g.allowance.Charge(c.user, 1)
 	} else {
 		c.spare = true
 		g.spare = append(g.spare, c)
 	}
-	reserveLeft := max(0, g.quota.Ceiling()-g.quota.Used())
+	reserveLeft := max(0, g.allowance.Ceiling()-g.allowance.Used())
 	if len(g.spare) > SpareMax+reserveLeft {
 		oldest = g.spare[0]
 	}
@@ -113,8 +113,8 @@ func (g *Gate) enter(inner net.Conn) *Conn {
 	return c
 }
 
-// Assign counts c against user if the quota admits that or force is set, and reports whether c may be used. Call it for
-// each request, since a proxy may use one connection for many users in turn. c may be nil.
+// Assign counts c against user if the allowance admits that or force is set, and reports whether c may be used. Call it
+// for each request, since a proxy may use one connection for many users in turn. c may be nil.
 func (c *Conn) Assign(user string, force bool) bool {
 	if c == nil {
 		return true
@@ -129,20 +129,20 @@ func (c *Conn) Assign(user string, force bool) bool {
 	if c.spare {
 		added = 1
 	}
-	if !force && !g.quota.Admits(user, added) {
+	if !force && !g.allowance.Admits(user, added) {
 		return false
 	}
 	g.remove(c)
 	c.user = user
-	c.charge = g.quota.Charge(user, 1)
+	c.charge = g.allowance.Charge(user, 1)
 	return true
 }
 
-// Status returns the quota's limit and usage, in connections.
-func (g *Gate) Status() semaphore.QuotaStatus {
+// Status returns the allowance's limit and usage, in connections.
+func (g *Gate) Status() semaphore.AllowanceStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.quota.Status()
+	return g.allowance.Status()
 }
 
 // remove stops counting c. The caller must hold mu.

@@ -32,8 +32,8 @@ const frameFull = 8 << 10
 // messageBuffer holds the text of one frame.
 type messageBuffer struct {
 	bytes.Buffer
-	// uncounted reads the start of a message, which does not count against the user's quota of buffer memory. It is a
-	// field because a local variable would be allocated for each message.
+	// uncounted reads the start of a message, which does not count against the user's allowance of buffer memory. It is
+	// a field because a local variable would be allocated for each message.
 	uncounted io.LimitedReader
 }
 
@@ -157,7 +157,8 @@ func (c *channel) handleWithBackpressure(text []byte) {
 }
 
 // readMessage reads a WebSocket message into buf. A message of admission.BufferUncounted bytes or more counts against
-// the user's quota of buffer memory while it arrives. If that quota is used up, readMessage closes the connection.
+// the user's allowance of buffer memory while it arrives. If that allowance is used up, readMessage closes the
+// connection.
 //
 // It also enforces MessageBytesMax, because package websocket would send a close frame that does not name the limit.
 func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {

@@ -174,8 +174,8 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 	}
 	c.who.Store(who)
 	c.writerProgress.L = &c.mu
-	const ignoreQuota = false
-	admitted := c.tcp.Assign(who.Name, ignoreQuota)
+	const ignoreAllowance = false
+	admitted := c.tcp.Assign(who.Name, ignoreAllowance)
 	switch {
 	case !admitted:
 		c.close(closeOverloaded)

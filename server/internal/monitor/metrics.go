@@ -54,8 +54,8 @@ type Sources struct {
 	Engine *engine.Engine
 	// Policies may be nil.
 	Policies *policies.Host
-	// Quotas returns the status of each resource's quota.
-	Quotas func() map[string]semaphore.QuotaStatus
+	// Quotas returns the status of each resource's allowance.
+	Quotas func() map[string]semaphore.AllowanceStatus
 	// Channels returns the number of open lease channels.
 	Channels func() int
 }

@@ -7,60 +7,60 @@ import (
 
 // The first user takes the whole limit. Each further user gets about 4/5 of what is left of the reserve of 1,000.
 func TestEachGreedyUserLeavesRoomForLighterOnes(t *testing.T) {
-	q := Quota{Limit: 8000}
+	a := Allowance{Limit: 8000}
 	for i, want := range []int{8000, 800, 160, 32, 6, 1, 1, 0} {
-		if got := fill(&q, fmt.Sprint(i)); got != want {
+		if got := fill(&a, fmt.Sprint(i)); got != want {
 			t.Errorf("user %d got %d, want %d", i, got, want)
 		}
 	}
-	want := QuotaStatus{Limit: 8000, Used: 9000, Heaviest: "0", HeaviestUsed: 8000}
-	if got := q.Status(); got != want {
+	want := AllowanceStatus{Limit: 8000, Used: 9000, Heaviest: "0", HeaviestUsed: 8000}
+	if got := a.Status(); got != want {
 		t.Errorf("Status = %+v, want %+v", got, want)
 	}
 }
 
 // fill charges user one unit at a time until q refuses, and returns how much the user got.
-func fill(q *Quota, user string) (got int) {
-	for ; q.Admits(user, 1); got++ {
-		q.Charge(user, 1)
+func fill(a *Allowance, user string) (got int) {
+	for ; a.Admits(user, 1); got++ {
+		a.Charge(user, 1)
 	}
 	return got
 }
 
 // Max cuts the reserve to 50. The first user still gets the whole limit, and the second 4/5 of the reserve.
 func TestAShortReserveTakesNothingFromALoneUser(t *testing.T) {
-	q := Quota{Limit: 924, Max: 974}
-	if heavy, light := fill(&q, "heavy"), fill(&q, "light"); heavy != 924 || light != 40 {
+	a := Allowance{Limit: 924, Max: 974}
+	if heavy, light := fill(&a, "heavy"), fill(&a, "light"); heavy != 924 || light != 40 {
 		t.Errorf("the first user got %d and the second %d, want 924 and 40", heavy, light)
 	}
 }
 
 // The table maps what the culprit had at the freeze to what the culprit and then another user can add. At 0, they get
 // 1/32 and 1/16 of the limit. At 4,000, the reserve ends at 4,500*9/8 = 5,062, and the other user gets 4/5 of 1,062.
-func TestAFrozenQuotaKeepsItsLastRoomFromTheCulprit(t *testing.T) {
+func TestAFrozenAllowanceKeepsItsLastRoomFromTheCulprit(t *testing.T) {
 	for had, want := range map[int][2]int{0: {250, 500}, 4000: {0, 849}, 9000: {0, 0}} {
-		q := Quota{Limit: 8000}
-		q.Charge("heavy", had)
-		q.Freeze("heavy")
-		got := [2]int{fill(&q, "heavy"), fill(&q, "light")}
-		q.Freeze("heavy")
-		if got != want || q.Admits("light", 1) {
+		a := Allowance{Limit: 8000}
+		a.Charge("heavy", had)
+		a.Freeze("heavy")
+		got := [2]int{fill(&a, "heavy"), fill(&a, "light")}
+		a.Freeze("heavy")
+		if got != want || a.Admits("light", 1) {
 			t.Errorf("frozen at %d: %v more, want %v", had, got, want)
 		}
-		q.Freeze("light")
-		if q.isCulprit("heavy") {
+		a.Freeze("light")
+		if a.isCulprit("heavy") {
 			t.Error("the first culprit is still blamed")
 		}
-		q.Freeze("")
-		fill(&q, "heavy")
-		if q.Used() < q.Limit {
-			t.Errorf("%d are in use after the end of the freeze", q.Used())
+		a.Freeze("")
+		fill(&a, "heavy")
+		if a.Used() < a.Limit {
+			t.Errorf("%d are in use after the end of the freeze", a.Used())
 		}
 	}
 }
 
 func TestAChargeOfAPartCountsInTheWholeUntilItIsReleased(t *testing.T) {
-	var whole, other Quota
+	var whole, other Allowance
 	part := PartOf(&whole)
 	whole.Charge("anna", 1)
 	c := part.Charge("anna", 10)
