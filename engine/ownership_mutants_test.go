@@ -59,8 +59,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a cancel misses a call with a place", file: "semaphore/lease_ownership.go",
-		old:        "return s.calls[key{owner, id}]",
-		new:        "if MUTANT { return nil }; return s.calls[key{owner, id}]",
+		old:        "return s.calls[key{qualifiedUser, id}]",
+		new:        "if MUTANT { return nil }; return s.calls[key{qualifiedUser, id}]",
 		searchCase: "library_with_place", violation: "the lease stays taken",
 	},
 	{
@@ -71,8 +71,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a run that dies in its retry keeps its key", file: "semaphore/request.go",
-		old:        "case r.state == stateHeld && r.exclusion.on",
-		new:        "case !MUTANT && r.state == stateHeld && r.exclusion.on",
+		old:        "case r.state == stateHeld && r.exclusiveKey.on",
+		new:        "case !MUTANT && r.state == stateHeld && r.exclusiveKey.on",
 		searchCase: "run", violation: "no other run can take its key over",
 	},
 	{

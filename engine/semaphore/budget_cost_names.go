@@ -108,8 +108,8 @@ func unknownCosts(field string, semaphores []*semaphore, cost map[string]int64) 
 
 // costs returns the names of the costs that the budgets of a semaphore and of its shares count.
 func (sem *semaphore) costs() []string {
-	if sem.shared != nil {
-		return sem.shared.Costs
+	if sem.version != nil {
+		return sem.version.Costs
 	}
 	if sem.ownCosts == nil {
 		sem.ownCosts = definition.CostsOf(&sem.def)

@@ -259,14 +259,15 @@ func (s *State) refill(sem *semaphore, f refilling) {
 	default:
 		key := s.listedShareKey(sem.name, &sem.def, f.Share)
 		s.listedShareBalance(sem, f.Share).Fill(f.Budget, sem.unpaidFence, f.kept.Shares)
-		s.updateOwnerCandidate(sem, key)
+		s.updateCandidateOfBalance(sem, key)
 	}
 	s.balanceChanged(sem)
 }
 
-// updateOwnerCandidate is updateCandidate for the share whose balance has this key in the ledger, if that share waits.
-func (s *State) updateOwnerCandidate(sem *semaphore, key string) {
-	if sh := sem.shares.ownerOf(key); sh != nil && sh.subqueue.Len() > 0 {
+// updateCandidateOfBalance is updateCandidate for the share whose balance has this key in the ledger, if that share
+// waits.
+func (s *State) updateCandidateOfBalance(sem *semaphore, key string) {
+	if sh := sem.shares.shareOfBalance(key); sh != nil && sh.subqueue.Len() > 0 {
 		s.updateCandidate(&sh.subqueue)
 	}
 }

@@ -84,7 +84,7 @@ func (s *State) TopUp(now time.Duration, name string, t TopUp) (ToppedUp, error)
 		s.addTopUpKey(t.keyHash(balanceKey))
 	}
 	if t.Share != "" {
-		s.updateOwnerCandidate(sem, balanceKey)
+		s.updateCandidateOfBalance(sem, balanceKey)
 	}
 	s.balanceChanged(sem)
 	return ToppedUp{Added: added, Status: status, Warnings: report.Warnings}, nil

@@ -88,7 +88,7 @@ func (s *State) Put(
 		sem.overridesPause = false
 		s.indexException(sem)
 		sem.created.Release()
-		s.setSharedDefinition(sem, nil)
+		s.setDefinitionVersion(sem, nil)
 	}
 	sem.rev++
 	sem.changedAt, sem.changedBy = at, by

@@ -183,7 +183,7 @@ func (s *State) disown(sem *semaphore) {
 	sem.template = ""
 	sem.orphaned = false
 	s.indexException(sem)
-	s.setSharedDefinition(sem, nil)
+	s.setDefinitionVersion(sem, nil)
 	s.leaveRoute(sem)
 	sem.created.Release()
 	sem.created = s.created.Charge(sem.creator, 1)

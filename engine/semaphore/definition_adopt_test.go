@@ -137,7 +137,7 @@ func (m *adoptionModel) operatorSetsRate() bool {
 // defineByOperator applies a new definition, which overrides only what it sets.
 func (m *adoptionModel) defineByOperator(by definer, d Definition, hasExtra bool) {
 	if m.definer == byCallers {
-		m.added = Named{Limit: m.def.Limit % LimitMax, LimitOwner: m.creator.owner()}
+		m.added = Named{Limit: m.def.Limit % LimitMax, LimitOwner: m.creator.qualifiedUser()}
 		m.limitNamedAt = m.now
 		if b, ok := m.def.LimitsOrNone().Budgets[rateBudget]; ok {
 			m.addRate(Acquire{Rate: &b, Holder: m.creator})
@@ -159,7 +159,7 @@ func (m *adoptionModel) keepNamed(dropsLimit, dropsRate bool) {
 	}
 	for _, a := range slices.Backward(m.waiters) {
 		if a.Limit != 0 && m.added.Limit == 0 && !m.operatorSetsLimit() {
-			m.added.Limit, m.added.LimitOwner, m.limitNamedAt = a.Limit, a.Holder.owner(), m.now
+			m.added.Limit, m.added.LimitOwner, m.limitNamedAt = a.Limit, a.Holder.qualifiedUser(), m.now
 		}
 		if a.Rate != nil && m.added.Rates == nil && !m.operatorSetsRate() {
 			m.addRate(a)
@@ -198,7 +198,7 @@ func (m *adoptionModel) add(a Acquire) *Error {
 	if addsLimit {
 		m.seen["limit added"]++
 		if m.added.Limit == 0 {
-			m.added.LimitOwner = a.Holder.owner()
+			m.added.LimitOwner = a.Holder.qualifiedUser()
 		}
 		m.added.Limit, m.limitNamedAt = a.Limit, m.now
 	}

@@ -21,7 +21,7 @@ import (
 // Named is the limit and the rates that requests have named. Its zero fields stand for what they have not named.
 type Named struct {
 	Limit int `json:"l,omitempty"`
-	// LimitOwner is the Holder.owner whose limiters may replace Limit.
+	// LimitOwner is the Holder.qualifiedUser whose limiters may replace Limit.
 	LimitOwner string `json:"lo,omitempty"`
 	// Rates is sorted by period.
 	Rates []Budget `json:"r,omitempty"`
@@ -82,7 +82,7 @@ func (sem *semaphore) named() (n Named) {
 		return Named{}
 	case isLimit(sem.def.Limit):
 		n.Limit = sem.def.Limit
-		n.LimitOwner = (&Holder{Principal: sem.creator, Realm: sem.creatorRealm}).owner()
+		n.LimitOwner = (&Holder{Principal: sem.creator, Realm: sem.creatorRealm}).qualifiedUser()
 	}
 	n.Rates = RatesOf(&sem.def)
 	n.Owner, n.OwnerRealm = sem.creator, sem.creatorRealm
@@ -207,7 +207,7 @@ func (s *State) redefineByOperator(sem *semaphore, d Definition, n Named) {
 		n.Limit = 0
 	case n.Limit == 0 && (sem.hasAddedLimit() || !takesLimit(&sem.def)):
 		if r := sem.queue.lastWaiter(sem.queue.len(), func(w *waiter) bool { return s.addsLimitTo(sem, w.r) }); r != nil {
-			n.Limit, n.LimitOwner = r.waiter.limit, r.lease.Holder.owner()
+			n.Limit, n.LimitOwner = r.waiter.limit, r.lease.Holder.qualifiedUser()
 			s.rejectOtherLimits(sem, n.Limit)
 		}
 	}

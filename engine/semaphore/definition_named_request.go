@@ -126,7 +126,7 @@ func (s *State) applyAdditions(sem *semaphore, a *Acquire) {
 		if n.Limit != 0 {
 			s.rejectOtherLimits(sem, a.Limit)
 		}
-		n.Limit, n.LimitOwner, changed = a.Limit, a.Holder.owner(), true
+		n.Limit, n.LimitOwner, changed = a.Limit, a.Holder.qualifiedUser(), true
 	}
 	if addsRates {
 		rates, history, _ := s.planRates(sem, a)

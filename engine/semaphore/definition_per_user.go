@@ -21,7 +21,7 @@ func (sem *semaphore) mayReplaceLimit(a *Acquire) bool {
 	case !a.PerUser || !isLimit(a.Limit):
 		return false
 	case sem.hasAddedLimit():
-		return a.Holder.owner() == sem.added.LimitOwner
+		return a.Holder.qualifiedUser() == sem.added.LimitOwner
 	}
 	return sem.definedByCallers() && a.Holder.Principal == sem.creator && a.Holder.Realm == sem.creatorRealm
 }

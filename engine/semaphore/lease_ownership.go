@@ -65,7 +65,7 @@ func (r *request) isFormerAcquire(id string) bool {
 // checkCall returns ErrMoved if the call c may not attach or release the lease of r. That is so if c is displaced, or
 // if another call has the key exclusively.
 func (r *request) checkCall(c Call) error {
-	isExcluded := r.exclusion.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID
+	isExcluded := r.exclusiveKey.on && c.ID != "" && r.call.ID != "" && c.ID != r.call.ID
 	if isExcluded || r.isDisplaced(c) {
 		return &Error{Kind: ErrMoved.Kind, Detail: "another call with the same key has taken the lease over"}
 	}
@@ -82,22 +82,22 @@ func (r *request) hasAttachment(ref Ref) bool {
 
 // findCall returns the request that belongs to the call with this ID, or nil. keyName is the key that the call has
 // sent. The request has another key if the call has also sent a place, because a place brings its own key.
-func (s *State) findCall(owner, keyName, id string) *request {
-	if r := s.keys[key{owner, keyName}]; r != nil && r.call.ID == id {
+func (s *State) findCall(qualifiedUser, keyName, id string) *request {
+	if r := s.keys[key{qualifiedUser, keyName}]; r != nil && r.call.ID == id {
 		return r
 	}
-	return s.calls[key{owner, id}]
+	return s.calls[key{qualifiedUser, id}]
 }
 
 // registerCall lets findCall find r by its call, until unregisterCall.
 func (s *State) registerCall(r *request) {
 	if r.key.name != "" && r.call.ID != "" && !r.keyIsCallID() {
-		s.calls[key{r.key.principal, r.call.ID}] = r
+		s.calls[key{r.key.user, r.call.ID}] = r
 	}
 }
 
 func (s *State) unregisterCall(r *request) {
-	if k := (key{r.key.principal, r.call.ID}); !r.keyIsCallID() && s.calls[k] == r {
+	if k := (key{r.key.user, r.call.ID}); !r.keyIsCallID() && s.calls[k] == r {
 		delete(s.calls, k)
 	}
 }

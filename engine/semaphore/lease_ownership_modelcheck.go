@@ -16,7 +16,7 @@ func (s *State) AppendOwnership(b []byte, by Holder, names []string) []byte {
 		r := s.requests[id]
 		b = fmt.Appendln(b, id, r.id, r.state, r.endCause, r.key.name, r.call, r.mayBeInUse)
 		b = fmt.Appendln(b, r.latestAcquireID, r.formerAcquireIDs, r.displacedCalls)
-		x := r.exclusion
+		x := r.exclusiveKey
 		b = fmt.Appendln(b, x.on, x.disconnected, x.takeoverAt > 0, x.takeoverAt > s.now)
 		if r.lease != nil {
 			b = fmt.Appendln(b, r.lease.Attach, r.lease.Kept, r.lease.Uncollected)
@@ -26,11 +26,11 @@ func (s *State) AppendOwnership(b []byte, by Holder, names []string) []byte {
 		}
 	}
 	for _, name := range names {
-		idHasEnded, keyHasEnded := s.findEnded(name) != nil, s.findEnded(by.owner(), name) != nil
-		b = fmt.Appendln(b, s.firstValidAttempt(by.owner(), name), idHasEnded, keyHasEnded)
+		idHasEnded, keyHasEnded := s.findEnded(name) != nil, s.findEnded(by.qualifiedUser(), name) != nil
+		b = fmt.Appendln(b, s.firstValidAttempt(by.qualifiedUser(), name), idHasEnded, keyHasEnded)
 	}
 	for _, sem := range s.semaphores.Values() {
-		b = fmt.Appendln(b, sem.handover.hadWaiters, sem.handover.waitedLately)
+		b = fmt.Appendln(b, sem.failover.hadWaiters, sem.failover.waitedLately)
 	}
 	return fmt.Appendln(b, s.gathering)
 }

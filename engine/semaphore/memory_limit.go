@@ -118,7 +118,7 @@ func (s *State) footprint(sem *semaphore) int {
 	for _, side := range sem.rateHistory {
 		n += entryBytes * (1 + len(side.rates))
 	}
-	if l := sem.def.LimitsOrNone(); sem.shared != nil {
+	if l := sem.def.LimitsOrNone(); sem.version != nil {
 		return n + semaphoreBytes + 2*entryBytes*(len(l.Budgets)+len(l.Slots)+len(l.DisabledSlots))
 	}
 	return n + definitionFootprint(&sem.def)

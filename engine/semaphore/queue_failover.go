@@ -26,8 +26,8 @@ import (
 // waiters are not counted, since they could not be served if they came back.
 
 const (
-	// waitedLatelyKept is how long handover.waitedLately outlasts the waiters, so that the record is not written for
-	// each waiter that comes and goes.
+	// waitedLatelyKept is how long failoverState.waitedLately outlasts the waiters, so that the record is not written
+	// for each waiter that comes and goes.
 	waitedLatelyKept = 10 * time.Second
 	// gatherPoll is the step by which a wait is extended while the leader gathers.
 	gatherPoll = 10 * time.Millisecond
@@ -40,8 +40,8 @@ type longWaiters struct {
 	Through time.Duration `json:"t"`
 }
 
-// handover is what a semaphore stores about its waiters for the next leader, and what it has loaded from the last.
-type handover struct {
+// failoverState is what a semaphore stores about its waiters for the next leader, and what it has loaded from the last.
+type failoverState struct {
 	// waitedLately says that somebody has waited within about waitedLatelyKept. It is stored.
 	waitedLately bool
 	// hadWaiters is waitedLately as this leader loaded it.
@@ -54,13 +54,13 @@ type handover struct {
 }
 
 // misses reports whether r may be one of the missing long waiters. They are only counted, so its arrival decides.
-func (h *handover) misses(r *request) bool {
-	return h.missing.Count > 0 && r.arrival <= h.missing.Through && !r.waiter.countedAsBack
+func (f *failoverState) misses(r *request) bool {
+	return f.missing.Count > 0 && r.arrival <= f.missing.Through && !r.waiter.countedAsBack
 }
 
-func (h *handover) stopWaiting() {
-	h.missing = longWaiters{}
-	h.until = 0
+func (f *failoverState) stopWaiting() {
+	f.missing = longWaiters{}
+	f.until = 0
 }
 
 // Gather sets whether the waiters of the last leader are still coming in. Meanwhile semaphores that had waiters grant
@@ -92,17 +92,17 @@ func (s *State) Drain() { s.draining = true }
 
 // awaitsResentWaiters reports whether Gather holds back the grants of a semaphore.
 func (s *State) awaitsResentWaiters(sem *semaphore) bool {
-	return s.gathering && sem.handover.hadWaiters
+	return s.gathering && sem.failover.hadWaiters
 }
 
 // waitersMayReturn reports whether sem may have waiters that have yet to reach this leader.
 func (s *State) waitersMayReturn(sem *semaphore) bool {
-	return sem.handover.hadWaiters && s.now < s.loadedAt+ReturnMax
+	return sem.failover.hadWaiters && s.now < s.loadedAt+ReturnMax
 }
 
 // awaitsFormerWaiters reports whether the grants of sem are held back for the waiters of the last leader.
 func (s *State) awaitsFormerWaiters(sem *semaphore) bool {
-	return s.awaitsResentWaiters(sem) || s.now < sem.handover.until
+	return s.awaitsResentWaiters(sem) || s.now < sem.failover.until
 }
 
 // byArrival returns the entry of r in queue.recent, which has the waiters that are not long waiters yet. Unlike
@@ -111,8 +111,8 @@ func (r *request) byArrival() entry { return entry{at: r.arrival, sequence: r.se
 
 // countWaiter notes that r enters the queue of sem. If r is the last of the missing long waiters, grants go on.
 func (s *State) countWaiter(sem *semaphore, r *request) {
-	if !sem.handover.waitedLately {
-		sem.handover.waitedLately = true
+	if !sem.failover.waitedLately {
+		sem.failover.waitedLately = true
 		s.markSemaphoreDirty(sem)
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}
@@ -123,10 +123,10 @@ func (s *State) countWaiter(sem *semaphore, r *request) {
 	if r.state == statePlaceKept {
 		return
 	}
-	if h := &sem.handover; h.misses(r) && s.awaitable(sem, r) {
-		h.missing.Count--
-		if h.missing.Count == 0 {
-			h.stopWaiting()
+	if f := &sem.failover; f.misses(r) && s.awaitable(sem, r) {
+		f.missing.Count--
+		if f.missing.Count == 0 {
+			f.stopWaiting()
 			s.markPending(sem)
 		}
 	}
@@ -221,8 +221,8 @@ func (s *State) expectBack(r *request) {
 	r.waiter.countedAsBack = false
 	for _, sem := range r.semaphores {
 		if s.awaitable(sem, r) {
-			sem.handover.missing.Count++
-			sem.handover.missing.Through = s.now - ReturnMax
+			sem.failover.missing.Count++
+			sem.failover.missing.Through = s.now - ReturnMax
 		}
 	}
 }
@@ -230,25 +230,25 @@ func (s *State) expectBack(r *request) {
 // longWaiters returns whom the next leader has to wait for: the long waiters in the queue, and those that are missing.
 func (s *State) longWaiters(sem *semaphore) longWaiters {
 	if sem.queue.long == 0 {
-		return sem.handover.missing
+		return sem.failover.missing
 	}
-	return longWaiters{Count: sem.queue.long + sem.handover.missing.Count, Through: s.now - ReturnMax}
+	return longWaiters{Count: sem.queue.long + sem.failover.missing.Count, Through: s.now - ReturnMax}
 }
 
-// expireHandover does what is due for a handover: it counts new long waiters, gives up on missing ones, and clears
+// expireFailover does what is due after a failover: it counts new long waiters, gives up on missing ones, and clears
 // waitedLately.
-func (s *State) expireHandover(sem *semaphore) {
+func (s *State) expireFailover(sem *semaphore) {
 	s.ageWaiters(sem)
-	if s.now < sem.handover.until {
-		s.setAlarm(&sem.alarm, sem.handover.until)
-	} else if sem.handover.until > 0 {
-		sem.handover.stopWaiting()
+	if s.now < sem.failover.until {
+		s.setAlarm(&sem.alarm, sem.failover.until)
+	} else if sem.failover.until > 0 {
+		sem.failover.stopWaiting()
 		s.markUsageDirty(sem)
 	}
-	if sem.handover.waitedLately && sem.queue == emptyQueue && s.now >= sem.usedAt+waitedLatelyKept {
-		sem.handover.waitedLately = false
+	if sem.failover.waitedLately && sem.queue == emptyQueue && s.now >= sem.usedAt+waitedLatelyKept {
+		sem.failover.waitedLately = false
 		s.markSemaphoreDirty(sem)
-	} else if sem.handover.waitedLately {
+	} else if sem.failover.waitedLately {
 		s.setAlarm(&sem.alarm, s.now+waitedLatelyKept)
 	}
 }

@@ -12,7 +12,7 @@ import (
 //
 // Queues are not stored, and clients know nothing of a promotion. So the record of the request's first semaphore keeps
 // it. Say job-7 is promoted, and the leader fails. The next leader loads a promotion without a request. When the same
-// owner asks with the key job-7 and the same parameters, that request takes the promotion up. Its grant deletes the
+// user asks with the key job-7 and the same parameters, that request takes the promotion up. Its grant deletes the
 // promotion in the same batch, so a promotion is good for one lease.
 
 // promotionsMax is how many promotions the record of a semaphore may have.
@@ -55,7 +55,7 @@ func (s *State) Promote(now time.Duration, semaphore, id string) (l Lease, grant
 	s.endPromotion(r)
 	s.promotedAt = max(s.now, s.promotedAt+1)
 	p := &promotion{
-		Owner:       r.lease.Holder.owner(),
+		Owner:       r.lease.Holder.qualifiedUser(),
 		Key:         cmp.Or(r.key.name, r.id),
 		Fingerprint: cmp.Or(r.fingerprint, r.waiter.keylessFingerprint),
 		At:          s.promotedAt,
@@ -115,7 +115,7 @@ func (r *request) promoted() bool { return r.waiter.promotion != nil }
 func (s *State) resumePromotion(r *request, a *Acquire) *promotion {
 	for _, sem := range r.semaphores {
 		for _, p := range sem.promotions {
-			sameKey := p.Key == cmp.Or(a.Key, a.ID) && p.Owner == a.Holder.owner()
+			sameKey := p.Key == cmp.Or(a.Key, a.ID) && p.Owner == a.Holder.qualifiedUser()
 			weighedByPolicy := p.Fingerprint&weighedBit != 0
 			if !sameKey || p.Fingerprint != a.fingerprint(weighedByPolicy) {
 				continue

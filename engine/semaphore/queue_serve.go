@@ -46,7 +46,7 @@ func (s *State) markPending(sem *semaphore) {
 	if !sem.pending && sem.queue != emptyQueue {
 		sem.pending = true
 		s.pending = append(s.pending, sem)
-		s.wakeSparing(sem)
+		s.wakeDelayedSupersedes(sem)
 	}
 }
 
@@ -97,7 +97,7 @@ func (s *State) serve(sem *semaphore) {
 			continue
 		}
 		changed := s.applyTemplates(r.semaphores...)
-		if !changed && r.waiter.sparesHolders { // r has put off revoking older leases of its supersede group.
+		if !changed && r.waiter.supersedeDelayed { // r has put off revoking older leases of its supersede group.
 			changed = s.supersedeIfDue(r)
 		}
 		if changed { // Somebody else may be first now.

@@ -93,10 +93,10 @@ func (s *State) waitForNextPoll(r *request) {
 	r.waiter.betweenPolls = true
 	r.waiter.deadline = s.now + r.waiter.stay
 	// A delayed attempt of this poll must not take over from the next poll, even after a failover has dropped r.
-	s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
+	s.voidAttemptsBefore(r.call, r.key.user, r.memory.User())
 	r.lease.Kept = false
 	r.revocable = false
-	r.exclusion = exclusion{}
+	r.exclusiveKey = exclusiveKey{}
 	r.memory.Resize(r.footprint())
 	s.stopAlarm(&r.waiter.timeout)
 	s.setAlarm(&r.waiter.timeout, r.waiter.deadline)
@@ -108,7 +108,7 @@ func (r *request) setCaller(a *Acquire) {
 	r.lease.Holder = a.Holder
 	r.lease.Kept = a.Keep
 	r.revocable = a.Revocable
-	r.exclusion = exclusion{on: a.exclusive()}
+	r.exclusiveKey = exclusiveKey{on: a.exclusive()}
 }
 
 // resumeStay makes the acquire a the caller of the waiter r, and applies its Stay, which may be 0.

@@ -57,30 +57,30 @@ func staleAttemptError() *Error {
 
 // isStaleAttempt reports whether an attempt was cancelled, or overtaken by a later one. r is the request that it is
 // for, or nil.
-func (s *State) isStaleAttempt(owner string, c Call, r *request) bool {
+func (s *State) isStaleAttempt(qualifiedUser string, c Call, r *request) bool {
 	if c.ID == "" {
 		return false
 	}
 	overtaken := r != nil && r.call.ID == c.ID && c.Attempt < r.call.Attempt
-	return overtaken || c.Attempt < s.firstValidAttempt(owner, c.ID)
+	return overtaken || c.Attempt < s.firstValidAttempt(qualifiedUser, c.ID)
 }
 
-// callTag is hashed with an owner and an ID to find the tombstone of a call. It keeps those apart from the tombstones
-// of keys, since no user's name has a control character.
+// callTag is hashed with a qualified user and an ID to find the tombstone of a call. It keeps those apart from the
+// tombstones of keys, since no user's name has a control character.
 const callTag = "\x01call"
 
 // firstValidAttempt returns the lowest attempt that a call's tombstone still accepts, or 0 if there is no tombstone.
 // The number is stored in the field Fingerprint, which a call does not otherwise need.
-func (s *State) firstValidAttempt(owner, id string) uint32 {
-	t, _ := s.tombstones.Find(tombstone.Hash(callTag, owner, id))
+func (s *State) firstValidAttempt(qualifiedUser, id string) uint32 {
+	t, _ := s.tombstones.Find(tombstone.Hash(callTag, qualifiedUser, id))
 	return t.Fingerprint
 }
 
 // voidAttemptsBefore adds a tombstone that refuses the attempts before c for EndedKept. The user is charged for its
 // memory.
-func (s *State) voidAttemptsBefore(c Call, owner, user string) {
-	if c.Attempt > 1 && c.Attempt > s.firstValidAttempt(owner, c.ID) {
-		hash := tombstone.Hash(callTag, owner, c.ID)
+func (s *State) voidAttemptsBefore(c Call, qualifiedUser, user string) {
+	if c.Attempt > 1 && c.Attempt > s.firstValidAttempt(qualifiedUser, c.ID) {
+		hash := tombstone.Hash(callTag, qualifiedUser, c.ID)
 		s.tombstones.Add(s.now, user, hash, 0 /* no key */, tombstone.Tombstone{Fingerprint: c.Attempt})
 	}
 }
@@ -89,7 +89,7 @@ func (s *State) voidAttemptsBefore(c Call, owner, user string) {
 // attempts of that call.
 func (s *State) setCall(r *request, c Call) {
 	if c.ID != r.call.ID {
-		s.voidAttemptsBefore(r.call, r.key.principal, r.memory.User())
+		s.voidAttemptsBefore(r.call, r.key.user, r.memory.User())
 		s.unregisterCall(r)
 	}
 	r.call = c
@@ -108,7 +108,7 @@ func (r *request) keyIsCallID() bool { return r.call.ID != "" && r.call.ID == r.
 // its call, and a request has that key. A client that cannot cancel sends a follow-up to learn whether it has a lease
 // to release.
 func (s *State) IsFollowUp(a *Acquire) bool {
-	return a.Wait == 0 && a.Call.ID != "" && a.Call.ID == a.Key && s.keys[key{a.Holder.owner(), a.Key}] != nil
+	return a.Wait == 0 && a.Call.ID != "" && a.Call.ID == a.Key && s.keys[key{a.Holder.qualifiedUser(), a.Key}] != nil
 }
 
 // If a user has no memory left for the tombstone of a cancel, it is charged to spareUser, who may use 1/spareDivisor of
@@ -124,7 +124,7 @@ const (
 func (s *State) CancelCall(now time.Duration, by Holder, keyName, id string) error {
 	s.Expire(now)
 	user := by.Principal
-	if r := s.findCall(by.owner(), keyName, id); r != nil {
+	if r := s.findCall(by.qualifiedUser(), keyName, id); r != nil {
 		if r.inQueue() && r.hasCaller() {
 			s.fail(r.latestAcquireID, staleAttemptError())
 		}
@@ -135,6 +135,6 @@ func (s *State) CancelCall(now time.Duration, by Holder, keyName, id string) err
 		}
 		user = spareUser
 	}
-	s.voidAttemptsBefore(Call{id, AttemptMax + 1}, by.owner(), user)
+	s.voidAttemptsBefore(Call{id, AttemptMax + 1}, by.qualifiedUser(), user)
 	return nil
 }

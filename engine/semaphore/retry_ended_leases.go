@@ -149,7 +149,7 @@ func (s *State) rememberKeylessConsume(r *request) {
 func (s *State) addTombstone(r *request) {
 	var key uint64
 	if r.key.name != "" {
-		key = tombstone.Hash(r.key.principal, r.key.name)
+		key = tombstone.Hash(r.key.user, r.key.name)
 	}
 	t := tombstone.Tombstone{Fingerprint: uint32(r.fingerprint), Ending: uint8(slices.Index(endings, r.endCause))}
 	s.tombstones.Add(s.now, r.memory.User(), tombstone.Hash(r.id), key, t)

@@ -20,8 +20,8 @@ import (
 // its key.
 const TakeoverDelay = 3 * time.Second
 
-// exclusion is a request's state for Acquire.ExclusiveKey. With the zero value, any call with the key may take over.
-type exclusion struct {
+// exclusiveKey is a request's state for Acquire.ExclusiveKey. With the zero value, any call with the key may take over.
+type exclusiveKey struct {
 	// on says that the request has asked for an exclusive key.
 	on bool
 	// disconnected says that the holder's connection has ended. Lists show that, so it is set even if on is false.
@@ -37,8 +37,8 @@ func (a *Acquire) exclusive() bool { return a.ExclusiveKey && a.Call.ID != "" }
 func (s *State) keyInUse(r *request, a *Acquire) bool {
 	// A waiter in statePlaceKept has no caller at the moment, so another call may take its key.
 	present := r.state == stateHeld || (r.inQueue() && r.state != statePlaceKept)
-	reconnectTimedOut := r.exclusion.takeoverAt > 0 && s.now >= r.exclusion.takeoverAt
-	return r.exclusion.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
+	reconnectTimedOut := r.exclusiveKey.takeoverAt > 0 && s.now >= r.exclusiveKey.takeoverAt
+	return r.exclusiveKey.on && present && !reconnectTimedOut && a.exclusive() && a.Call.ID != r.call.ID
 }
 
 // failKeyInUse refuses a with ErrKeyInUse. If the holder of r is disconnected, the first refusal starts TakeoverDelay.
@@ -48,8 +48,8 @@ func (s *State) failKeyInUse(r *request, a *Acquire) {
 	if r.lease.Holder.Name != "" {
 		err.Detail += " by " + r.lease.Holder.Name
 	}
-	if r.exclusion.disconnected {
-		r.exclusion.takeoverAt = cmp.Or(r.exclusion.takeoverAt, s.now+TakeoverDelay)
+	if r.exclusiveKey.disconnected {
+		r.exclusiveKey.takeoverAt = cmp.Or(r.exclusiveKey.takeoverAt, s.now+TakeoverDelay)
 		err.Reason = "disconnected"
 		err.Detail = err.Detail + ", which may still reconnect"
 	} else if r.state == stateHeld {
@@ -61,7 +61,7 @@ func (s *State) failKeyInUse(r *request, a *Acquire) {
 // mustStartAnew reports whether a begins another job with the exclusive key of the lease of r, and must meet a budget,
 // a backoff, a policy, a pause or a disabled slot. A revoked lease is handed on, so that the new job stops too.
 func (s *State) mustStartAnew(r *request, a *Acquire) bool {
-	isOtherJob := r.state == stateHeld && r.exclusion.on && a.exclusive() && a.Call.ID != r.call.ID
+	isOtherJob := r.state == stateHeld && r.exclusiveKey.on && a.exclusive() && a.Call.ID != r.call.ID
 	if !isOtherJob || r.lease.Revoked {
 		return false
 	}
@@ -101,7 +101,7 @@ func (s *State) PreviewFor(now time.Duration, a *Acquire) []Semaphore {
 	for i, want := range a.Wants {
 		previews[i] = s.Preview(now, want.Semaphore)
 	}
-	r := s.keys[key{a.Holder.owner(), a.Key}]
+	r := s.keys[key{a.Holder.qualifiedUser(), a.Key}]
 	if r == nil || !s.mustStartAnew(r, a) {
 		return previews
 	}

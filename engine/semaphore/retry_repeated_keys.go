@@ -55,8 +55,8 @@ func (s *State) countRepeat(r *request, a *Acquire) (repeats uint8, forgottenAt 
 	if a.ID == r.id || a.ID == r.latestAcquireID || a.Key == a.Call.ID || a.Call.Attempt > 1 {
 		return 0, 0
 	}
-	if s.keys[key{a.Holder.owner(), a.Key}] != r {
-		return s.tombstones.CountRepeat(tombstone.Hash(a.Holder.owner(), a.Key))
+	if s.keys[key{a.Holder.qualifiedUser(), a.Key}] != r {
+		return s.tombstones.CountRepeat(tombstone.Hash(a.Holder.qualifiedUser(), a.Key))
 	}
 	r.repeats = min(r.repeats, math.MaxUint8-1) + 1
 	return r.repeats, r.endedAt + EndedKept

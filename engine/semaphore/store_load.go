@@ -79,7 +79,7 @@ func CheckRecord(key, value string) (err error) {
 	case budget.RecordPrefix:
 		err = budget.CheckRecord(value)
 	case definition.RecordPrefix:
-		err = definition.NewStore(nil).Load(key, value)
+		err = definition.NewVersions(nil).Load(key, value)
 	case templatePrefix:
 		_, err = decode[Template](value)
 	case topUpKeyPrefix:
@@ -193,12 +193,12 @@ func (s *State) restoreTemplate(_, value string) error {
 	return err
 }
 
-// sharedDefinitionOf returns the definition that a semaphore shares with the other semaphores of its template. The
+// definitionVersionOf returns the definition that a semaphore shares with the other semaphores of its template. The
 // record refers to that definition by a hash, or has a copy of it before storage format 5. If the nodes have lost the
 // definition, the template's present one stands in, so that the leases stay in force. The result is nil if the template
 // is gone too, or if the semaphore follows no template.
-func (s *State) sharedDefinitionOf(record *semaphoreRecord) *definition.Shared {
-	present := s.templates.shared[record.Template]
+func (s *State) definitionVersionOf(record *semaphoreRecord) *definition.Version {
+	present := s.templates.versions[record.Template]
 	switch {
 	case record.Shared != "":
 		return cmp.Or(s.definitions.Find(record.Shared), present)
@@ -218,16 +218,16 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 		return err
 	}
 	d := record.Definition
-	shared := s.sharedDefinitionOf(&record)
-	if shared != nil {
-		d = shared.Definition
+	version := s.definitionVersionOf(&record)
+	if version != nil {
+		d = version.Definition
 		d.Paused, d.Pause = record.Definition.Paused, record.Definition.Pause
 	} else if record.Shared != "" {
 		return unknownSemaphore(name)
 	}
 	sem := s.newSemaphore(name, d)
-	sem.shared = shared
-	if shared != nil && s.definitions.Key(shared) != record.Shared {
+	sem.version = version
+	if version != nil && s.definitions.Key(version) != record.Shared {
 		*outdated = append(*outdated, sem)
 	}
 	sem.rev = record.Rev
@@ -254,9 +254,9 @@ func (s *State) restoreSemaphore(name, value string, outdated *[]*semaphore) err
 	s.add(sem)
 	s.setAdditions(sem, sem.added)
 	sem.written = true
-	sem.handover.waitedLately = record.WaitedLately
+	sem.failover.waitedLately = record.WaitedLately
 	sem.pool.Names = record.SlotNames
-	sem.handover.hadWaiters = sem.handover.waitedLately
+	sem.failover.hadWaiters = sem.failover.waitedLately
 	return nil
 }
 
@@ -276,8 +276,8 @@ func (s *State) restoreUsage(name, value string) error {
 	sem.dataLossUnix = record.Lost
 	sem.unpaidFence = record.Unpaid
 	if record.Waiters.Count > 0 {
-		sem.handover.missing = record.Waiters
-		sem.handover.until = s.now + ReturnMax
+		sem.failover.missing = record.Waiters
+		sem.failover.until = s.now + ReturnMax
 	}
 	sem.pool.Idle = record.Idle
 	sem.usage.written = true
@@ -388,7 +388,7 @@ func (record *leaseRecord) decoded(id string) decodedLease {
 	if len(record.Permits) > 0 {
 		r.restoreLease(record)
 	}
-	user, _, _ := strings.Cut(record.Principal, "\n") // See Holder.owner.
+	user, _, _ := strings.Cut(record.Principal, "\n") // See Holder.qualifiedUser.
 	return decodedLease{r: r, fence: record.Fence, user: cmp.Or(record.Holder.Principal, user), group: record.Group}
 }
 
@@ -449,7 +449,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 	r.grantDate = record.Date
 	r.promisedEnd = record.PromisedEnd
 	record.Permits[0].Share = record.Share
-	r.exclusion = exclusion{on: record.Exclusive, disconnected: record.Disconnected}
+	r.exclusiveKey = exclusiveKey{on: record.Exclusive, disconnected: record.Disconnected}
 	r.semaphores = make([]*semaphore, len(record.Permits))
 	for i, p := range record.Permits {
 		r.lease.Permits = append(r.lease.Permits, Permits{

@@ -45,7 +45,7 @@ const (
 // written for each lease that comes and goes.
 const longestKept = time.Minute
 
-// semaphoreRecord is the stored form of a semaphore. The types semaphore and handover explain its fields.
+// semaphoreRecord is the stored form of a semaphore. The types semaphore and failoverState explain its fields.
 type semaphoreRecord struct {
 	// Definition has only Paused and Pause if Shared is set.
 	Definition   Definition `json:"d,omitzero"`
@@ -112,7 +112,7 @@ type leaseRecord struct {
 	Arrival time.Duration `json:"j,omitempty"`
 
 	Key string `json:"k,omitempty"`
-	// Principal is the owner of the key.
+	// Principal is the qualified user of the key.
 	Principal string `json:"u,omitempty"`
 	// Fingerprint hashes the parameters that a retry with the same Key must repeat (retry_fingerprint.go).
 	Fingerprint uint64        `json:"i,omitempty"`
@@ -288,7 +288,7 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 		Declared:     sem.declared,
 		ChangedAt:    sem.changedAt,
 		ChangedBy:    sem.changedBy,
-		WaitedLately: sem.handover.waitedLately,
+		WaitedLately: sem.failover.waitedLately,
 		Template:     sem.template,
 		SlotNames:    sem.pool.Names,
 		Creator:      sem.creator,
@@ -304,9 +304,9 @@ func (s *State) recordOf(sem *semaphore) semaphoreRecord {
 	if sem.overridesPause {
 		record.OwnPause = new(sem.def.Paused)
 	}
-	if sem.shared != nil {
+	if sem.version != nil {
 		record.Definition = Definition{Paused: sem.def.Paused, Pause: sem.def.Pause}
-		record.Shared = s.definitions.Key(sem.shared)
+		record.Shared = s.definitions.Key(sem.version)
 	}
 	return record
 }
@@ -338,7 +338,7 @@ func (record *leaseRecord) set(r *request) {
 	permits := record.Permits[:0]
 	*record = leaseRecord{
 		Key:         r.key.name,
-		Principal:   r.key.principal,
+		Principal:   r.key.user,
 		Fingerprint: r.fingerprint,
 		How:         r.endCause,
 		Reason:      r.endReason,
@@ -378,8 +378,8 @@ func (record *leaseRecord) set(r *request) {
 	record.Uncollected = l.Uncollected
 	record.AwaitsUsage = r.awaitsUsage
 	record.Date = r.grantDate
-	record.Exclusive = r.exclusion.on
-	record.Disconnected = r.exclusion.disconnected
+	record.Exclusive = r.exclusiveKey.on
+	record.Disconnected = r.exclusiveKey.disconnected
 	if r.group != nil && r.state == stateHeld {
 		record.Group = r.group.name
 		record.Arrival = r.arrival

@@ -16,9 +16,9 @@ import (
 // RecordPrefix and a hash of a shared definition make the key of its record.
 const RecordPrefix = "d/"
 
-// Shared is one version of a template's definition, to which the template and its semaphores refer. It outlives an edit
-// or the deletion of the template while a semaphore still refers to it. Never change it.
-type Shared struct {
+// Version is one version of a template's definition, to which the template and its semaphores refer. It outlives an
+// edit or the deletion of the template while a semaphore still refers to it. Never change it.
+type Version struct {
 	Definition Definition
 	Costs      []string // Costs is what CostsOf returns.
 
@@ -27,16 +27,16 @@ type Shared struct {
 	stored bool
 }
 
-// Store has each Shared once. It is not safe for concurrent use.
-type Store struct {
-	byKey   map[string]*Shared
+// Versions has each Version once. It is not safe for concurrent use.
+type Versions struct {
+	byKey   map[string]*Version
 	write   func(key, value string)
 	encoder codec.Encoder
 }
 
-// NewStore returns an empty store that passes changed records to write; "" deletes one.
-func NewStore(write func(key, value string)) *Store {
-	return &Store{byKey: map[string]*Shared{}, write: write}
+// NewVersions returns an empty set that passes changed records to write; "" deletes one.
+func NewVersions(write func(key, value string)) *Versions {
+	return &Versions{byKey: map[string]*Version{}, write: write}
 }
 
 // CostsOf returns the names of the costs that the budgets of a definition count, sorted.
@@ -48,19 +48,19 @@ func CostsOf(d *Definition) (costs []string) {
 	return slices.Clone(slices.Compact(costs))
 }
 
-// Intern returns the Shared that has this content. The caller must Hold it.
-func (s *Store) Intern(d Definition) *Shared {
-	hash := sha256.Sum256([]byte(s.encoder.Encode(d)))
+// Intern returns the Version that has this content. The caller must Hold it.
+func (vs *Versions) Intern(d Definition) *Version {
+	hash := sha256.Sum256([]byte(vs.encoder.Encode(d)))
 	key := fmt.Sprintf("%s%x", RecordPrefix, hash[:16])
-	if s.byKey[key] == nil {
-		s.byKey[key] = &Shared{Definition: d, Costs: CostsOf(&d), key: key}
+	if vs.byKey[key] == nil {
+		vs.byKey[key] = &Version{Definition: d, Costs: CostsOf(&d), key: key}
 	}
-	return s.byKey[key]
+	return vs.byKey[key]
 }
 
 // Hold moves one reference from previous to next, and returns next. Either may be nil. A definition that loses its last
 // reference is deleted, with its record.
-func (s *Store) Hold(next, previous *Shared) *Shared {
+func (vs *Versions) Hold(next, previous *Version) *Version {
 	if next != nil {
 		next.refs++
 	}
@@ -69,30 +69,30 @@ func (s *Store) Hold(next, previous *Shared) *Shared {
 	}
 	previous.refs--
 	if previous.refs == 0 {
-		delete(s.byKey, previous.key)
+		delete(vs.byKey, previous.key)
 		if previous.stored {
-			s.write(previous.key, "")
+			vs.write(previous.key, "")
 		}
 	}
 	return next
 }
 
-// Key returns what another record keeps to refer to a Shared. The first call writes its record, which must be committed
-// no later than that other record.
-func (s *Store) Key(shared *Shared) string {
-	if !shared.stored {
-		shared.stored = true
-		s.write(shared.key, s.encoder.Encode(shared.Definition))
+// Key returns what another record keeps to refer to a Version. The first call writes its record, which must be
+// committed no later than that other record.
+func (vs *Versions) Key(version *Version) string {
+	if !version.stored {
+		version.stored = true
+		vs.write(version.key, vs.encoder.Encode(version.Definition))
 	}
-	return shared.key
+	return version.key
 }
 
-// Find returns the Shared with a Key, or nil.
-func (s *Store) Find(key string) *Shared { return s.byKey[key] }
+// Find returns the Version with a Key, or nil.
+func (vs *Versions) Find(key string) *Version { return vs.byKey[key] }
 
 // Load adds a stored definition, or returns why it does not decode. Load all records before calling Intern, and call
 // DropUnused once Hold has counted all references.
-func (s *Store) Load(key, value string) error {
+func (vs *Versions) Load(key, value string) error {
 	var d Definition
 	if err := codec.Decode([]byte(value), &d); err != nil {
 		return err
@@ -100,16 +100,16 @@ func (s *Store) Load(key, value string) error {
 	if d.Limit < 1 {
 		return errors.New("no limit")
 	}
-	s.byKey[key] = &Shared{Definition: d, Costs: CostsOf(&d), key: key, stored: true}
+	vs.byKey[key] = &Version{Definition: d, Costs: CostsOf(&d), key: key, stored: true}
 	return nil
 }
 
 // DropUnused deletes the loaded definitions to which nothing refers.
-func (s *Store) DropUnused() {
-	for key, shared := range s.byKey {
-		if shared.refs == 0 {
-			delete(s.byKey, key)
-			s.write(key, "")
+func (vs *Versions) DropUnused() {
+	for key, version := range vs.byKey {
+		if version.refs == 0 {
+			delete(vs.byKey, key)
+			vs.write(key, "")
 		}
 	}
 }
