@@ -28,8 +28,8 @@ const (
 	renewAllWithin = 10 * time.Second
 )
 
-// link takes commands to the leader. Its method never blocks.
-type link interface{ command(command) }
+// leaderConn takes commands to the leader. Its method never blocks.
+type leaderConn interface{ command(command) }
 
 // clients tracks the requests of one server's clients, and the commands that the leader has not answered yet.
 type clients struct {
@@ -41,13 +41,13 @@ type clients struct {
 
 	// mu guards the fields below. It is held while callbacks run.
 	mu sync.Mutex
-	// link is nil while there is no leader.
-	link link
-	// term is the term of the leader that link goes to, or went to last.
+	// leaderConn is nil while there is no leader.
+	leaderConn leaderConn
+	// term is the term of the leader that leaderConn goes to, or went to last.
 	term int64
-	// nextConnect is closed and replaced whenever link is set.
+	// nextConnect is closed and replaced whenever leaderConn is set.
 	nextConnect chan struct{}
-	// disconnectedFor is how long link has been nil.
+	// disconnectedFor is how long leaderConn has been nil.
 	disconnectedFor time.Duration
 	// silentFor is how long this server has been connected since the leader's last answer. Reconnecting within a term
 	// does not reset it: on a network that drops only large packets, each new connection opens and then stalls.
@@ -59,7 +59,7 @@ type clients struct {
 	leaderClock leaderClockBound
 	// committedClock is leaderClock as of the last answer that was not a place in the queue. See Engine.ShowClock.
 	committedClock leaderClockBound
-	// sawPause says that the leader has announced a recovery pause over the current link.
+	// sawPause says that the leader has announced a recovery pause over the current connection.
 	sawPause bool
 	// leaseCheck is nil unless checkLeases is under way, and is closed when that check ends.
 	leaseCheck chan struct{}
@@ -67,7 +67,7 @@ type clients struct {
 	pauses pauses
 	// lastCommandSeq is the number of the last command.
 	lastCommandSeq int64
-	// disconnectSeq is what lastCommandSeq was when link last became nil.
+	// disconnectSeq is what lastCommandSeq was when leaderConn last became nil.
 	disconnectSeq int64
 	// unanswered has the commands that wait for an answer, by their number.
 	unanswered map[int64]*sentCommand
@@ -128,7 +128,7 @@ func (c *clients) open(now func() time.Duration, secret func() string) {
 
 // connect sends the unanswered commands, and all later ones, to the leader of a term. It does nothing if a later leader
 // is known. The caller must have sent a ping over l, so that the first committed answer announces any recovery pause.
-func (c *clients) connect(l link, term int64) {
+func (c *clients) connect(conn leaderConn, term int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// The check of closed is a second guard, because send also refuses callers after a close.
@@ -138,14 +138,14 @@ func (c *clients) connect(l link, term int64) {
 	if term > c.term {
 		c.silentFor = 0
 	}
-	c.link = l
+	c.leaderConn = conn
 	c.term = term
 	c.disconnectedFor = 0
 	c.sawPause = false
 	now := c.now()
 	for _, n := range slices.Sorted(maps.Keys(c.unanswered)) {
 		c.unanswered[n].lastSent = now
-		l.command(c.unanswered[n].forResend(now))
+		conn.command(c.unanswered[n].forResend(now))
 	}
 	// The end of a lease is announced only once, and may have been missed. An early renewal finds that out.
 	for _, r := range c.renewing {
@@ -158,11 +158,11 @@ func (c *clients) connect(l link, term int64) {
 	c.nextConnect = make(chan struct{})
 }
 
-func (c *clients) disconnect(l link) {
+func (c *clients) disconnect(conn leaderConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.link == l {
-		c.link = nil
+	if c.leaderConn == conn {
+		c.leaderConn = nil
 		c.disconnectSeq = c.lastCommandSeq
 		c.settleReceipts(c.lastCommandSeq)
 	}
@@ -170,14 +170,14 @@ func (c *clients) disconnect(l link) {
 
 // mayHaveSent reports whether a leader may have got the command for which send returned seq. The caller holds mu.
 func (c *clients) mayHaveSent(seq int64) bool {
-	return seq != 0 && (c.link != nil || seq <= c.disconnectSeq)
+	return seq != 0 && (c.leaderConn != nil || seq <= c.disconnectSeq)
 }
 
 // awaitLeader waits until this server is connected to a leader. It returns false if ctx ends or failed is closed first.
 func (c *clients) awaitLeader(ctx context.Context, failed <-chan struct{}) bool {
 	for {
 		c.mu.Lock()
-		connected := c.link != nil
+		connected := c.leaderConn != nil
 		nextConnect := c.nextConnect
 		c.mu.Unlock()
 		if connected {
@@ -217,12 +217,12 @@ func (c *clients) countSilence() {
 	if c.disconnectedFor == 0 {
 		c.silentFor += contactEvery
 	}
-	if c.link == nil {
+	if c.leaderConn == nil {
 		c.disconnectedFor += contactEvery
 	}
 	// A silent leader in another process may be frozen rather than behind. Requests must then still be read, because
 	// their waits are counted from that moment, and their clients would give up before the next leader answers.
-	if _, leads := c.link.(*localLink); !leads && c.silentFor >= receiptTimeout {
+	if _, leads := c.leaderConn.(*localConn); !leads && c.silentFor >= receiptTimeout {
 		c.settleReceipts(c.lastCommandSeq)
 	}
 	if c.leaderless() && !wasLeaderless {
@@ -297,12 +297,12 @@ func (c *clients) send(command command, done func(*answer, error)) int64 {
 	command.N = c.lastCommandSeq
 	now := c.now()
 	c.unanswered[c.lastCommandSeq] = &sentCommand{command: command, firstSent: now, lastSent: now, done: done}
-	if c.link != nil {
+	if c.leaderConn != nil {
 		if command.N%receiptEvery == 0 {
 			command.Receipt = true
 			c.receipts = append(c.receipts, receipt{commandSeq: command.N, applied: make(chan struct{})})
 		}
-		c.link.command(command)
+		c.leaderConn.command(command)
 	}
 	return c.lastCommandSeq
 }
@@ -375,7 +375,7 @@ func (c *clients) ping() {
 	if c.closed {
 		return
 	}
-	if c.link != nil {
+	if c.leaderConn != nil {
 		c.send(command{Ping: true}, nil)
 	}
 	c.pingTimer.Reset(pingEvery)

@@ -62,7 +62,7 @@ func (c *clients) settleReceipts(commandSeq int64) {
 
 // sendReceipt sends the receipt for a command at the end of this round. If the nodes are far behind the loop, the
 // receipt waits for the round's commit, because every renewal must.
-func (l *leader) sendReceipt(to *peer, commandSeq int64) {
+func (l *leader) sendReceipt(to *connectedServer, commandSeq int64) {
 	out := &l.immediate
 	if l.uncommitted.Load() > uncommittedMax {
 		out = &l.afterCommit

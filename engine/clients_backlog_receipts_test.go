@@ -15,10 +15,10 @@ import (
 // These tests check each bound of clients_backlog.go from both sides. They repeat its numbers, since the documentation
 // of Backlog and FarBehind promises them.
 
-// receiptLink stands in for a leader that never answers. It keeps the numbers of the commands that ask for a receipt.
-type receiptLink struct{ asked []int64 }
+// receiptConn stands in for a leader that never answers. It keeps the numbers of the commands that ask for a receipt.
+type receiptConn struct{ asked []int64 }
 
-func (l *receiptLink) command(c command) {
+func (l *receiptConn) command(c command) {
 	if c.Receipt {
 		l.asked = append(l.asked, c.N)
 	}
@@ -26,9 +26,9 @@ func (l *receiptLink) command(c command) {
 
 // withBareClients runs a test on an engine that has only its clients, which are connected to l in term 1. Nothing runs
 // in the background, so the first command of the test has the number 1.
-func withBareClients(t *testing.T, test func(t *testing.T, e *Engine, l *receiptLink)) {
+func withBareClients(t *testing.T, test func(t *testing.T, e *Engine, l *receiptConn)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		e, l := &Engine{}, &receiptLink{}
+		e, l := &Engine{}, &receiptConn{}
 		e.clients.open(newTestClock(), func() string { return "" })
 		defer e.clients.close()
 		e.clients.connect(l, 1)
@@ -46,7 +46,7 @@ func sendUpTo(e *Engine, commandSeq int64) {
 }
 
 func TestALeaderIsBehindFrom2500CommandsAndFarBehindFrom6000(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptLink) {
+	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptConn) {
 		type lag struct{ behind, farBehind bool }
 		for _, step := range []struct {
 			sent, applied int64
@@ -73,7 +73,7 @@ func TestALeaderIsBehindFrom2500CommandsAndFarBehindFrom6000(t *testing.T) {
 }
 
 func TestACallerPausesUntilTheLeaderIsWithin2000Commands(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptLink) {
+	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptConn) {
 		sendUpTo(e, 4000)
 		caughtUp := e.Backlog()
 		sendUpTo(e, 8000)
@@ -88,13 +88,13 @@ func TestACallerPausesUntilTheLeaderIsWithin2000Commands(t *testing.T) {
 
 // Requests must still be read while there is no leader, because their waits are counted from that moment.
 func TestOnlyCommandsThatAreSentToALeaderAtOnceAskForReceipts(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, first *receiptLink) {
+	withBareClients(t, func(t *testing.T, e *Engine, first *receiptConn) {
 		sendUpTo(e, 1499)
 		e.clients.disconnect(first)
 		sendUpTo(e, 5000)
 		checkPaused(t, "a caller without a leader", e.Backlog(), false)
 
-		next := &receiptLink{}
+		next := &receiptConn{}
 		e.clients.connect(next, 2)
 		sendUpTo(e, 5500)
 
@@ -106,8 +106,8 @@ func TestOnlyCommandsThatAreSentToALeaderAtOnceAskForReceipts(t *testing.T) {
 }
 
 func TestOnlyTheEndOfTheCurrentConnectionEndsAPause(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, earlier *receiptLink) {
-		current := &receiptLink{}
+	withBareClients(t, func(t *testing.T, e *Engine, earlier *receiptConn) {
+		current := &receiptConn{}
 		e.clients.connect(current, 2)
 		sendUpTo(e, 3000)
 		caughtUp := e.Backlog()
@@ -124,7 +124,7 @@ func TestOnlyTheEndOfTheCurrentConnectionEndsAPause(t *testing.T) {
 }
 
 func TestAFollowerStopsPausingAfter700msOfSilence(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptLink) {
+	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptConn) {
 		sendUpTo(e, 3000)
 		caughtUp := e.Backlog()
 
@@ -161,7 +161,7 @@ func TestTheLeadersOwnCallersKeepPausingWhileItsLoopIsBusy(t *testing.T) {
 
 // A leader that has lost its nodes still sends receipts. Its followers must tell their clients to use another.
 func TestAReceiptIsNoAnswer(t *testing.T) {
-	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptLink) {
+	withBareClients(t, func(t *testing.T, e *Engine, _ *receiptConn) {
 		answers := 0
 		e.clients.mu.Lock()
 		commandSeq := e.clients.send(command{Ping: true}, func(*answer, error) { answers++ })
@@ -181,13 +181,13 @@ func TestAReceiptIsNoAnswer(t *testing.T) {
 
 // answerLog is a follower as the leader sees it. It keeps the kinds of the answers to the command with the number 7.
 type answerLog struct {
-	peer
+	connectedServer
 	mu    sync.Mutex
 	kinds []string
 }
 
 func addAnswerLog(l *leader) *answerLog {
-	log := &answerLog{peer: peer{serverID: "b", disconnect: func() {}}}
+	log := &answerLog{connectedServer: connectedServer{serverID: "b", disconnect: func() {}}}
 	log.send = func(answers []answer) {
 		log.mu.Lock()
 		defer log.mu.Unlock()
@@ -199,7 +199,7 @@ func addAnswerLog(l *leader) *answerLog {
 			}
 		}
 	}
-	l.addPeer(&log.peer)
+	l.addServer(&log.connectedServer)
 	return log
 }
 
@@ -245,7 +245,7 @@ func TestAReceiptWaitsForTheCommitOnlyBeyond5000UncommittedRecords(t *testing.T)
 				follower := addAnswerLog(l)
 				l.uncommitted.Add(test.uncommitted)
 
-				l.enqueue(&follower.peer, test.command)
+				l.enqueue(&follower.connectedServer, test.command)
 
 				follower.expect(t, "before the commit", test.wantAtOnce...)
 				time.Sleep(10 * callTime)

@@ -20,10 +20,10 @@ func sendPings(e *Engine, receipts int) {
 }
 
 // connectToSilentLeader connects the engine to a leader in another process that answers nothing.
-func connectToSilentLeader(t *testing.T) (*Engine, link) {
+func connectToSilentLeader(t *testing.T) (*Engine, leaderConn) {
 	e := open(t, Config{})
 	synctest.Wait()
-	working, silent := e.clients.link, &countingLink{}
+	working, silent := e.clients.leaderConn, &countingConn{}
 	e.clients.connect(silent, e.clients.term)
 	t.Cleanup(func() { e.clients.connect(working, e.clients.term) })
 	return e, silent
@@ -70,9 +70,9 @@ func TestCallersContinueInTheOrderInWhichTheyPaused(t *testing.T) {
 }
 
 func TestNobodyPausesForALeaderThatIsGone(t *testing.T) {
-	for name, test := range map[string]func(e *Engine, l link){
-		"its connection ends": func(e *Engine, l link) { e.clients.disconnect(l) },
-		"it is silent":        func(*Engine, link) { time.Sleep(receiptTimeout + contactEvery) },
+	for name, test := range map[string]func(e *Engine, l leaderConn){
+		"its connection ends": func(e *Engine, l leaderConn) { e.clients.disconnect(l) },
+		"it is silent":        func(*Engine, leaderConn) { time.Sleep(receiptTimeout + contactEvery) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {

@@ -117,7 +117,7 @@ func TestNoRenewalOfAnAbandonedLeaseIsLeftAfterAReconnect(t *testing.T) {
 		e := open(t, Config{})
 		holder := requestLease(e, workerRequest(noWait), autoRenewed)
 		holder.awaitGrant(t)
-		e.clients.connect(e.clients.link, e.clients.term)
+		e.clients.connect(e.clients.leaderConn, e.clients.term)
 
 		holder.Abandon()
 

@@ -96,7 +96,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 		flooded := requestLease(e, mutexRequest("a", noWait), notRenewed).awaitGrant(t)
 		other := requestLease(e, mutexRequest("b", noWait), notRenewed).awaitGrant(t)
 		e.clients.inflightAllowance.Limit = 40
-		working, stalled := e.clients.link, &countingLink{}
+		working, stalled := e.clients.leaderConn, &countingConn{}
 		e.clients.connect(stalled, e.clients.term)
 		for range 200 {
 			requestLease(e, mutexRequest("a", time.Minute), autoRenewed).Cancel()

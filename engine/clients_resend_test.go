@@ -12,18 +12,18 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// recordingLink stands in for a leader. It keeps the acquires that it is sent, and answers nothing by itself.
-type recordingLink chan command
+// recordingConn stands in for a leader. It keeps the acquires that it is sent, and answers nothing by itself.
+type recordingConn chan command
 
-func (l recordingLink) command(c command) {
+func (l recordingConn) command(c command) {
 	if c.Acquire != nil {
 		l <- c
 	}
 }
 
-// connectFakeLeader makes a server resend its commands to a new recordingLink, and send its later ones there.
-func connectFakeLeader(e *Engine) recordingLink {
-	l := make(recordingLink, 10)
+// connectFakeLeader makes a server resend its commands to a new recordingConn, and send its later ones there.
+func connectFakeLeader(e *Engine) recordingConn {
+	l := make(recordingConn, 10)
 	e.clients.connect(l, e.clients.term)
 	return l
 }
@@ -142,19 +142,19 @@ func TestAMissingFollowerStaysStoredWhileTheLeaderWaitsForItsCommands(t *testing
 		time.Sleep(time.Second)
 		w.freeze(c)
 		leader.Close()
-		time.Sleep(peersConnectWithin / 2)
+		time.Sleep(serversConnectWithin / 2)
 		for range 2 { // Another server connects and reconnects, which makes the leader store its followers.
-			connectPeer(b.Engine, "new")
+			connectServer(b.Engine, "new")
 		}
 
-		// The first check is before the end of peersConnectWithin, and the second after it.
+		// The first check is before the end of serversConnectWithin, and the second after it.
 		for _, want := range []bool{true, false} {
 			stored, err := b.Snapshot(t.Context())
 			testenv.NoError(t, err)
 			if got := strings.Contains(stored.State[followersKey], c.id); got != want {
 				t.Errorf("the frozen follower is stored: got %t, want %t", got, want)
 			}
-			time.Sleep(peersConnectWithin * 3 / 4)
+			time.Sleep(serversConnectWithin * 3 / 4)
 		}
 	})
 }

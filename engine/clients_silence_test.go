@@ -60,7 +60,7 @@ func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing
 // One thing happens each second for 12 s, which is longer than noLeaderTimeout. Only signs of progress may keep the
 // server from giving up. A new connection to the same leader is no such sign, nor is the answer to its first ping.
 func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
-	const term = 1 << 40 // It is later than the engine's own term, so the test's link replaces the real one.
+	const term = 1 << 40 // It is later than the engine's own term, so the test's connection replaces the real one.
 	receive := func(a answer) func(*clients) {
 		return func(c *clients) { c.handleAnswers(c.term, []answer{a}) }
 	}
@@ -69,16 +69,16 @@ func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 		wantLeaderless bool
 	}{
 		"silence":                     {func(*clients) {}, true},
-		"new connections":             {func(c *clients) { c.connect(&countingLink{}, term) }, true},
+		"new connections":             {func(c *clients) { c.connect(&countingConn{}, term) }, true},
 		"answers to the opening ping": {receive(answer{Clock: time.Hour}), true},
 		"answers to a command":        {receive(answer{N: 1000, Clock: time.Hour}), false},
 		"a leader that still loads":   {receive(answer{}), false},
-		"new leaders":                 {func(c *clients) { c.connect(&countingLink{}, c.term+1) }, false},
+		"new leaders":                 {func(c *clients) { c.connect(&countingConn{}, c.term+1) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {
 				e := open(t, Config{})
-				e.clients.connect(&countingLink{}, term)
+				e.clients.connect(&countingConn{}, term)
 
 				for range 12 {
 					test.everySecond(&e.clients)
@@ -102,7 +102,7 @@ func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		const term = 1 << 40 // As above, this term replaces the engine's own.
 		e := open(t, Config{})
-		silent := &countingLink{}
+		silent := &countingConn{}
 		e.clients.connect(silent, term)
 
 		time.Sleep(4 * time.Second)

@@ -6,7 +6,7 @@
 // leader as commands. An acquire goes this way:
 //
 //	Engine.Ask                  makes a Request
-//	clients.send                sends a command to the leader, in this process (localLink) or over a connection
+//	clients.send                sends a command to the leader, in this process (localConn) or over a connection
 //	                            (sender, Engine.Serve)
 //	leader.round                applies all commands that have come in to the State
 //	leader.acquire              calls State.Acquire, which returns true if a policy must weigh the request first

@@ -186,10 +186,10 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 	})
 }
 
-// countingLink stands in for a leader that never answers. It counts the commands that it is sent.
-type countingLink struct{ commands atomic.Int32 }
+// countingConn stands in for a leader that never answers. It counts the commands that it is sent.
+type countingConn struct{ commands atomic.Int32 }
 
-func (s *countingLink) command(command) { s.commands.Add(1) }
+func (s *countingConn) command(command) { s.commands.Add(1) }
 
 // A slow dial to the leader of term 1 succeeds after the server has connected to the leader of term 2. Neither that
 // connection nor its end may replace the newer one. The periodic ping shows where commands go.
@@ -198,7 +198,7 @@ func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 		var c clients
 		c.open(newTestClock(), func() string { return "" })
 		defer c.close()
-		earlier, present := &countingLink{}, &countingLink{}
+		earlier, present := &countingConn{}, &countingConn{}
 		c.connect(present, 2)
 		c.connect(earlier, 1)
 		c.disconnect(earlier)

@@ -15,7 +15,7 @@ import (
 //
 // Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c
 // connects, resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come
-// within peersConnectWithin, b goes on without it.
+// within serversConnectWithin, b goes on without it.
 
 // followersKey lists the servers that are connected to the leader, so that the next one knows whose waiters to expect.
 const followersKey = quorum.KeyFollowers
@@ -54,7 +54,7 @@ func (g *gathering) end() time.Duration {
 	case !g.active:
 		return Never
 	case len(g.expected) > 0:
-		return g.began + peersConnectWithin
+		return g.began + serversConnectWithin
 	}
 	return g.began + g.minDuration
 }
@@ -73,8 +73,8 @@ func (l *leader) endGathering(now time.Duration) {
 }
 
 // markCaughtUp notes that a follower has resent all commands that the last leader left unanswered.
-func (l *leader) markCaughtUp(p *peer, id string) {
-	l.followers[p] = id
+func (l *leader) markCaughtUp(s *connectedServer, id string) {
+	l.followers[s] = id
 	l.gathering.expected = slices.DeleteFunc(l.gathering.expected, func(other string) bool { return other == id })
 	l.writeFollowers()
 }

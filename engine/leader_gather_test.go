@@ -18,9 +18,9 @@ func TestATryThatIsCancelledWhileTheLeaderGathersIsNotMade(t *testing.T) {
 			earlier.Cancel()
 		}
 		time.Sleep(time.Second)
-		w.freeze(c) // The next leader, b, waits peersConnectWithin for this follower.
+		w.freeze(c) // The next leader, b, waits serversConnectWithin for this follower.
 		leader.Close()
-		time.Sleep(peersConnectWithin / 2)
+		time.Sleep(serversConnectWithin / 2)
 		cancelled := requestLease(b.Engine, mutexRequest("db", noWait), notRenewed)
 		time.Sleep(reconnectElsewhere)
 		synctest.Wait()

@@ -65,7 +65,7 @@ func TestAnEngineIsNotHungWhileItGetsNoCommand(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 
-		e.clients.disconnect(e.clients.link)
+		e.clients.disconnect(e.clients.leaderConn)
 
 		expectNotHung(t, e, time.Minute)
 	})

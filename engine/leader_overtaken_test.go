@@ -90,13 +90,13 @@ func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) 
 			time.Sleep(time.Second)
 			return a, nil
 		})
-		follower := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
-		leaderOf(e).addPeer(follower)
+		follower := &connectedServer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
+		leaderOf(e).addServer(follower)
 		request := onePermit("db", time.Minute)
 		request.ID = newID()
 		leaderOf(e).enqueue(follower, command{N: 1, Acquire: &request})
 
-		leaderOf(e).removePeer(follower)
+		leaderOf(e).removeServer(follower)
 		time.Sleep(2 * time.Second)
 
 		assertFree(t, e, "db")
@@ -132,14 +132,14 @@ func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T)
 		lease := holder.awaitGrant(t)
 		testenv.NoError(t, errorOf(e.RevokeIf(t.Context(), "db", lease.ID, "", unguarded)))
 		time.Sleep(request.TTL / 2) // The last scheduled renewal passes.
-		// Have the leader report the break to a peer that drops all answers, and not to the holder's server.
+		// Have the leader report the break to a server that drops all answers, and not to the holder's server.
 		l := leaderOf(e)
-		deaf := &peer{serverID: "deaf", send: func([]answer) {}, disconnect: func() {}}
-		l.addPeer(deaf)
+		deaf := &connectedServer{serverID: "deaf", send: func([]answer) {}, disconnect: func() {}}
+		l.addServer(deaf)
 		l.push(inboxItem{step: func(time.Duration) { l.renewers[lease.ID] = deaf }})
 		testenv.NoError(t, errorOf(e.BreakIf(t.Context(), "db", lease.ID, "", unguarded)))
 
-		e.clients.connect(e.clients.link, e.clients.term)
+		e.clients.connect(e.clients.leaderConn, e.clients.term)
 		time.Sleep(renewAllWithin)
 
 		if event := holder.lastEvent(); event.Lost != semaphore.EndBroken {
@@ -174,7 +174,7 @@ func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
-		toLeader := e.clients.link
+		toLeader := e.clients.leaderConn
 		connectFakeLeader(e) // The fake leader never answers.
 		var answers atomic.Int32
 		countAnswer := func(Released, error) { answers.Add(1) }

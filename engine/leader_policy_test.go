@@ -72,7 +72,7 @@ func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T
 		request := requestLease(e, onePermit("db", time.Minute), autoRenewed)
 		time.Sleep(time.Second / 2)
 
-		e.clients.connect(e.clients.link, e.clients.term)
+		e.clients.connect(e.clients.leaderConn, e.clients.term)
 
 		request.expectFailure(t, denied)
 		assertFree(t, e, "db")

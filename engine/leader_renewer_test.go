@@ -18,7 +18,7 @@ type keptLease struct {
 	acquire *Acquire // acquire is the request that got the lease.
 	holder  client   // holder has the events of the present keeper.
 
-	bystander         *peer // bystander is a further server, which does not renew the lease.
+	bystander         *connectedServer // bystander is a further server, which does not renew the lease.
 	bystanderNotified atomic.Bool
 }
 
@@ -28,12 +28,12 @@ func newKeptLease(t *testing.T) *keptLease {
 	nodes, cfg := newMemoryNodes(3), Config{Now: newTestClock()}
 	k.leader = k.network.start(t, "leader", nodes, cfg)
 	follower := k.network.start(t, "follower", nodes, cfg)
-	k.bystander = &peer{serverID: "bystander", send: func(answers []answer) {
+	k.bystander = &connectedServer{serverID: "bystander", send: func(answers []answer) {
 		if slices.ContainsFunc(answers, func(a answer) bool { return a.Lost != nil }) {
 			k.bystanderNotified.Store(true)
 		}
 	}}
-	leaderOf(k.leader).addPeer(k.bystander)
+	leaderOf(k.leader).addServer(k.bystander)
 	k.holder = requestLease(follower, mutexRequest("db", noWait), autoRenewed)
 	k.lease = k.holder.awaitGrant(t)
 	k.acquire = k.holder.acquire

@@ -79,7 +79,7 @@ func (m *model) appendState(b []byte) []byte {
 	}
 	for _, item := range m.leader.inbox {
 		for _, s := range m.servers {
-			if item.from == s.peer {
+			if item.from == s.connectedServer {
 				b = fmt.Appendln(b, s.name, s.labels[item.command.N].text)
 			}
 		}

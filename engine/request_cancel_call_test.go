@@ -13,7 +13,7 @@ func TestTheLeadersErrorReachesTheClientThatCancelsACall(t *testing.T) {
 		var e Engine
 		e.clients.open(newTestClock(), func() string { return "" })
 		defer e.clients.close()
-		e.clients.connect(&countingLink{}, 1)
+		e.clients.connect(&countingConn{}, 1)
 		got := errors.New("no answer")
 		e.CancelCall(Holder{}, "key", "call", func(err error) { got = err })
 		e.clients.handleAnswers(e.clients.term, []answer{{N: e.clients.lastCommandSeq, Failed: semaphore.ErrOverloaded}})

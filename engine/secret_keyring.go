@@ -28,7 +28,7 @@ func (e *Engine) keyring() keyring { return keyring(e.quorum.Secret()) }
 func (e *Engine) mayBeOutdated(k keyring) bool {
 	e.clients.mu.Lock()
 	defer e.clients.mu.Unlock()
-	return e.clients.link == nil || k != e.keyring()
+	return e.clients.leaderConn == nil || k != e.keyring()
 }
 
 func (k keyring) current() string {

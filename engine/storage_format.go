@@ -13,14 +13,14 @@ import (
 // A server of that older format could become the next leader, and would misread the records.
 //
 // Say the nodes have format 4, and this server is elected. In that reign it loads no state and applies no command. It
-// gives the other servers peersConnectWithin to connect, and each names the newest format that it knows. If all know
+// gives the other servers serversConnectWithin to connect, and each names the newest format that it knows. If all know
 // format 6, this server relabels the nodes in a second election, and serves. The followers then resend their commands,
 // as after any failover. Otherwise this server fails, and leaves the nodes to the others.
 //
 // Safety does not depend on that wait, because the new label locks out an outdated server that has not connected.
 
-// peersConnectWithin is how long after an election every running server has connected to the new leader.
-const peersConnectWithin = 2 * time.Second
+// serversConnectWithin is how long after an election every running server has connected to the new leader.
+const serversConnectWithin = 2 * time.Second
 
 // version opens every connection to a leader. Messages are versioned by the storage format. A server that sends no
 // version knows only format 2.
@@ -49,32 +49,32 @@ func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
 // relabelling is a reign in an older storage format.
 type relabelling struct {
-	ctx           context.Context // ctx ends with the reign.
-	outdatedPeers chan struct{}   // outdatedPeers signals that a connected server cannot read the newest format.
+	ctx               context.Context // ctx ends with the reign.
+	outdatedFollowers chan struct{}   // outdatedFollowers signals that a follower cannot read the newest format.
 }
 
 // relabel ends a reign in an older storage format. It upgrades the format, unless an outdated server connects first.
 func (e *Engine) relabel(reign *quorum.Reign) {
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
-	r := &relabelling{ctx: ctx, outdatedPeers: make(chan struct{}, 1)}
+	r := &relabelling{ctx: ctx, outdatedFollowers: make(chan struct{}, 1)}
 	e.relabelling.Store(r)
 	defer e.relabelling.Store(nil)
 	select {
 	case <-reign.Done():
-	case <-r.outdatedPeers:
+	case <-r.outdatedFollowers:
 		reign.Fail(fmt.Errorf("the nodes keep storage format %d, because another server cannot read format %d: "+
 			"upgrade or stop all servers that are so old, and start this one again",
 			reign.Format(), quorum.NewestFormat()))
-	case <-time.After(peersConnectWithin):
+	case <-time.After(serversConnectWithin):
 		e.cfg.Log.Info("upgrading the storage format", "from", reign.Format(), "to", quorum.NewestFormat())
 		reign.Upgrade()
 	}
 }
 
-// checkPeer signals outdatedPeers if the first message of a follower shows that it is outdated. It drops the
+// checkFollower signals outdatedFollowers if the first message of a follower shows that it is outdated. It drops the
 // follower's commands, and returns when the connection or the reign ends.
-func (r *relabelling) checkPeer(conn Conn, follower *sender) error {
+func (r *relabelling) checkFollower(conn Conn, follower *sender) error {
 	stopWatching := context.AfterFunc(r.ctx, func() { _ = conn.Close() }) // Closing conn ends Receive.
 	defer stopWatching()
 	for first := true; ; first = false {
@@ -84,7 +84,7 @@ func (r *relabelling) checkPeer(conn Conn, follower *sender) error {
 		}
 		if first && versionOf(commands).Newest < quorum.NewestFormat() {
 			select {
-			case r.outdatedPeers <- struct{}{}:
+			case r.outdatedFollowers <- struct{}{}:
 			default: // One outdated server is reason enough.
 			}
 		}

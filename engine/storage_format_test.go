@@ -219,7 +219,7 @@ func TestTheFirstLeaderRelabelsAnOlderFormatAndLosesNothing(t *testing.T) {
 			follower := n.startUnready(t, "follower", node)
 			waiter := requestLease(follower, mutexRequest("db", time.Minute), notRenewed)
 
-			time.Sleep(peersConnectWithin - 10*time.Millisecond)
+			time.Sleep(serversConnectWithin - 10*time.Millisecond)
 			if got := recordOf(t, node).Cluster; got != labelOf(format) || len(waiter.events) > 0 {
 				t.Errorf("got the label %q and %d answers, want format %d and none", got, len(waiter.events), format)
 			}

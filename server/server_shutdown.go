@@ -54,7 +54,7 @@ func (s *Server) drainRequests(ctx context.Context) error {
 	// applied. A refused connection leaves no such doubt, so its request can go to another server. That is why the
 	// listener closes first, and each open connection may bring one more request. A leader without followers skips
 	// that wait, which would only lengthen its outage.
-	leadsAlone := s.engine.ConnectedReplicas() == 1
+	leadsAlone := s.engine.ConnectedServers() == 1
 	if !leadsAlone && ctx.Err() == nil {
 		s.stopListening()
 		time.Sleep(drainLinger)

@@ -100,7 +100,7 @@ func (m *Member) leaderServes() bool {
 	if !m.leads() {
 		return m.engine.Ready(NoWait) == nil
 	}
-	hasState := m.engine.ConnectedReplicas() > 0 // A leader counts itself once it has loaded the state.
+	hasState := m.engine.ConnectedServers() > 0 // A leader counts itself once it has loaded the state.
 	return hasState && (m.policies == nil || m.policies.HasLed())
 }
 

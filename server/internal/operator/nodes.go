@@ -20,7 +20,7 @@ func (op *Handlers) nodes() api.Nodes {
 	result := api.Nodes{
 		Leader:   cluster.AddressIn(leader.Announce),
 		Term:     leader.Term,
-		Servers:  op.engine.ConnectedReplicas(),
+		Servers:  op.engine.ConnectedServers(),
 		Quorum:   len(found)/2 + 1,
 		Recovery: api.RecoveryOf(op.engine.Recovery()),
 		Items:    make([]api.Node, len(found)),

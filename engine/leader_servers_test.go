@@ -11,8 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// connectPeer connects a follower that sends nothing.
-func connectPeer(e *Engine, name string) {
+// connectServer connects a follower that sends nothing.
+func connectServer(e *Engine, name string) {
 	_, far := newPipes()
 	go func() { _ = e.Serve(far, name) }() // It fails when the connection ends.
 	synctest.Wait()
@@ -25,12 +25,12 @@ func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
 		var cut atomic.Bool
-		old := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
-		leaderOf(e).addPeer(old)
+		old := &connectedServer{serverID: "b", send: func([]answer) {}, disconnect: func() { cut.Store(true) }}
+		leaderOf(e).addServer(old)
 		late := onePermit("db", noWait)
 		late.ID = newID()
 
-		connectPeer(e, "b")
+		connectServer(e, "b")
 		leaderOf(e).enqueue(old, command{N: 1, Acquire: &late})
 
 		assertFree(t, e, "db")
@@ -47,8 +47,8 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 		const limit = 200
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: limit}, Condition{}, "")))
-		follower := &peer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
-		leaderOf(e).addPeer(follower)
+		follower := &connectedServer{serverID: "b", send: func([]answer) {}, disconnect: func() {}}
+		leaderOf(e).addServer(follower)
 		ask := func(permits int) {
 			a := onePermit("db", time.Minute)
 			a.ID = newID()
@@ -61,7 +61,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 			ask(1)
 		}
 
-		leaderOf(e).removePeer(follower)
+		leaderOf(e).removeServer(follower)
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 3 * limit}, Condition{}, "")))
 
 		db, err := e.Semaphore(t.Context(), "db")
