@@ -24,12 +24,12 @@ var ErrNotBackup = errors.New("not a file of `permitd backup`")
 
 // Snapshot copies the state as of the newest batch. That is committed once a batch written after the call is.
 func (reign *Reign) Snapshot() Image {
-	reign.r.mu.Lock()
-	defer reign.r.mu.Unlock()
-	h := reign.r.history
+	reign.s.mu.Lock()
+	defer reign.s.mu.Unlock()
+	h := reign.s.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	cluster := label{nodes: reign.r.nodeList, format: reign.format}.String()
+	cluster := label{nodes: reign.s.nodeList, format: reign.format}.String()
 	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
 }
 

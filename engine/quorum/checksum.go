@@ -16,7 +16,7 @@ import (
 // not part of history.state.
 const keyChecksum = "checksum"
 
-// integrity is what a link knows of damage to its node's state. Replica.mu guards it.
+// integrity is what a nodeConn knows of damage to its node's state. Replica.mu guards it.
 type integrity struct {
 	damage    error     // damage is what was found wrong with the state, or nil.
 	damagedAt Last      // damagedAt is the batch that the damaged state ended with.
@@ -97,54 +97,54 @@ func verify(state map[string]string, record Record, check func(key, value string
 
 // verifyChecksum verifies a state that was just read from the node. If it is damaged, the node counts as one that lost
 // its data from now on.
-func (l *link) verifyChecksum(state map[string]string) (checksum, bool) {
-	r := l.r
-	r.mu.Lock()
-	record := Record{Cluster: l.record.Cluster, Last: l.last, Remembers: l.ballot.intact}
-	r.mu.Unlock()
-	sum, err := verify(state, record, r.cfg.Check)
+func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
+	s := nc.s
+	s.mu.Lock()
+	record := Record{Cluster: nc.record.Cluster, Last: nc.last, Remembers: nc.ballot.intact}
+	s.mu.Unlock()
+	sum, err := verify(state, record, s.cfg.Check)
 	if err == nil {
 		return sum, true
 	}
-	r.cfg.Log.Warn("a node is damaged", "node", l.node.Name(), "error", err)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	l.integrity.damage = err
-	l.integrity.damagedAt = l.last
-	l.ballot.intact = false
-	l.record.Remembers = false
-	l.updateStatus()
-	signal(l.wake)
+	s.cfg.Log.Warn("a node is damaged", "node", nc.node.Name(), "error", err)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	nc.integrity.damage = err
+	nc.integrity.damagedAt = nc.last
+	nc.ballot.intact = false
+	nc.record.Remembers = false
+	nc.updateStatus()
+	signal(nc.wake)
 	return sum, false
 }
 
 // markIfDamaged marks the record of a damaged node as having lost data, until somebody has written to the node. The
 // caller must hold Replica.mu.
-func (l *link) markIfDamaged(record Record) Record {
-	if record.Last != l.integrity.damagedAt {
-		l.integrity.damage = nil
+func (nc *nodeConn) markIfDamaged(record Record) Record {
+	if record.Last != nc.integrity.damagedAt {
+		nc.integrity.damage = nil
 	}
 	// A node whose last batch is unreadable must not pass for an empty one.
 	if record.Last == (Last{}) {
-		l.integrity.damage = nil
-		l.integrity.damagedAt = Last{}
+		nc.integrity.damage = nil
+		nc.integrity.damagedAt = Last{}
 		if record.Remembers || record.Leader != "" || record.Longest > 0 {
-			l.integrity.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
+			nc.integrity.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
 		}
 	}
-	record.Remembers = record.Remembers && l.integrity.damage == nil
+	record.Remembers = record.Remembers && nc.integrity.damage == nil
 	return record
 }
 
 // allDamagedError returns the error for a cold start that has found no state, or nil if none of the nodes is damaged.
 // The caller must hold Replica.mu.
-func allDamagedError(links []*link) error {
+func allDamagedError(nodeConns []*nodeConn) error {
 	var names []string
 	var damage error
-	for _, l := range links {
-		if l.integrity.damage != nil {
-			names = append(names, l.node.Name())
-			damage = l.integrity.damage
+	for _, nc := range nodeConns {
+		if nc.integrity.damage != nil {
+			names = append(names, nc.node.Name())
+			damage = nc.integrity.damage
 		}
 	}
 	if damage == nil {

@@ -17,38 +17,38 @@ const (
 var errScrubInterrupted = errors.New("the node is needed for writes")
 
 // scrub verifies the node's state if that is due and the other nodes can commit meanwhile.
-func (l *link) scrub(ctx context.Context, conn Conn) error {
-	r := l.r
-	r.mu.Lock()
-	if !l.canScrub() || time.Now().Before(l.integrity.scrubAt) || l.otherLinkIsReading() {
-		r.mu.Unlock()
+func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
+	s := nc.s
+	s.mu.Lock()
+	if !nc.canScrub() || time.Now().Before(nc.integrity.scrubAt) || nc.otherNodeIsReading() {
+		s.mu.Unlock()
 		return nil
 	}
-	p := r.reign.vote
-	l.integrity.scrubbing = true
-	l.integrity.scrubAt = time.Now().Add(scrubAfter)
-	r.mu.Unlock()
+	p := s.reign.vote
+	nc.integrity.scrubbing = true
+	nc.integrity.scrubAt = time.Now().Add(scrubAfter)
+	s.mu.Unlock()
 
 	const intactAtVote = true // canScrub has checked that.
 	state, err := readState(ctx, conn, p, intactAtVote, func(read func() error) error {
-		r.mu.Lock()
-		mayContinue := l.canScrub()
-		r.mu.Unlock()
+		s.mu.Lock()
+		mayContinue := nc.canScrub()
+		s.mu.Unlock()
 		if !mayContinue {
 			return errScrubInterrupted
 		}
-		return l.callWithTimeout(read)
+		return nc.callWithTimeout(read)
 	})
 	undamaged := false
 	if err == nil {
-		_, undamaged = l.verifyChecksum(state)
+		_, undamaged = nc.verifyChecksum(state)
 	}
 
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	l.integrity.scrubbing = false
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	nc.integrity.scrubbing = false
 	if undamaged {
-		l.integrity.scrubAt = time.Now().Add(scrubEvery)
+		nc.integrity.scrubAt = time.Now().Add(scrubEvery)
 	}
 	if errors.Is(err, errScrubInterrupted) {
 		return nil
@@ -58,12 +58,12 @@ func (l *link) scrub(ctx context.Context, conn Conn) error {
 
 // canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The caller must hold
 // Replica.mu.
-func (l *link) canScrub() bool {
-	reign := l.r.reign
-	takesWrites := func(o *link) bool {
+func (nc *nodeConn) canScrub() bool {
+	reign := nc.s.reign
+	takesWrites := func(o *nodeConn) bool {
 		inTerm := o.ballot.term == reign.vote.Term && o.acknowledged >= reign.termStartBatch
 		return inTerm && o.ballot.intact && !o.loading
 	}
-	redundant := reign != nil && takesWrites(l) && l.r.countLinks(takesWrites) > l.r.quorum
-	return redundant && len(l.calls) == 0 && time.Since(reign.progressAt) < scrubStallTimeout
+	redundant := reign != nil && takesWrites(nc) && nc.s.countNodes(takesWrites) > nc.s.quorum
+	return redundant && len(nc.calls) == 0 && time.Since(reign.progressAt) < scrubStallTimeout
 }

@@ -13,7 +13,7 @@
 //
 //	node      what a node must do, and the simplest such node
 //	reign     how the leader makes and commits batches, and keeps the latest ones
-//	link      how batches reach one node, and that node's status
+//	nodeconn  how batches reach one node, and that node's status
 //	election  when an election begins and how it runs; its decisions are pure functions in internal/election
 //	loss      the recovery from data loss, and when its pause is skipped
 //	stop      how a clean stop is recorded, so that a restart of the nodes keeps the budgets

@@ -25,33 +25,33 @@ const (
 	stableAfter = 10 * time.Second
 )
 
-// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for peers, which
-// they would take for silence. It writes an empty part of a reload (Conn.Put), which raises Record.Parts and leaves the
-// state alone.
-func (l *link) candidateHeartbeat(ctx context.Context, conn Conn) error {
-	l.r.mu.Lock()
-	p := l.r.busyVote
-	due := p.Term != 0 && l.ballot.term == p.Term && time.Since(l.putAt) >= heartbeatEvery
-	l.r.mu.Unlock()
+// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for known
+// servers, which they would take for silence. It writes an empty part of a reload (Conn.Put), which raises Record.Parts
+// and leaves the state alone.
+func (nc *nodeConn) candidateHeartbeat(ctx context.Context, conn Conn) error {
+	nc.s.mu.Lock()
+	p := nc.s.busyVote
+	due := p.Term != 0 && nc.ballot.term == p.Term && time.Since(nc.putAt) >= heartbeatEvery
+	nc.s.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
-		return l.putPart(ctx, conn, p, nil)
+		return nc.putPart(ctx, conn, p, nil)
 	}
 	return nil
 }
 
 // putPart writes the next part of a reload.
-func (l *link) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) error {
-	err := l.callWithTimeout(func() error { return conn.Put(ctx, p, l.partsWritten, part) })
-	l.partsWritten++
-	l.putAt = time.Now()
+func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) error {
+	err := nc.callWithTimeout(func() error { return conn.Put(ctx, p, nc.partsWritten, part) })
+	nc.partsWritten++
+	nc.putAt = time.Now()
 	return err
 }
 
 // SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, another
 // replica takes over. A reign that never calls SetSolo is never replaced for this reason.
 func (reign *Reign) SetSolo(solo bool) {
-	reign.r.mu.Lock()
-	defer reign.r.mu.Unlock()
+	reign.s.mu.Lock()
+	defer reign.s.mu.Unlock()
 	if solo != reign.solo {
 		reign.solo = solo
 		reign.write([]Entry{reign.leaderEntry()}, nil)
@@ -60,7 +60,7 @@ func (reign *Reign) SetSolo(solo bool) {
 
 // leaderEntry returns the entry KeyLeader for this reign. The caller must hold Replica.mu.
 func (reign *Reign) leaderEntry() Entry {
-	value := fmt.Sprint(reign.firstTerm, " ", reign.r.cfg.ID, " ", reign.r.secret, " ", reign.announce)
+	value := fmt.Sprint(reign.firstTerm, " ", reign.s.cfg.ID, " ", reign.s.secret, " ", reign.announce)
 	if reign.solo {
 		value = soloMark + value
 	}
@@ -68,35 +68,35 @@ func (reign *Reign) leaderEntry() Entry {
 }
 
 // watchLeader notes for how long a node has had the same KeyLeader. Once a leader has had followers for stableAfter,
-// this replica may challenge an unreachable leader again. record is about to replace l.record. The caller must hold
+// this replica may challenge an unreachable leader again. record is about to replace nc.record. The caller must hold
 // Replica.mu.
-func (l *link) watchLeader(record Record) {
-	if record.Leader != l.record.Leader || l.status.State == NodeDown {
-		l.leaderSince = l.polledAt
+func (nc *nodeConn) watchLeader(record Record) {
+	if record.Leader != nc.record.Leader || nc.status.State == NodeDown {
+		nc.leaderSince = nc.polledAt
 	}
-	writesWithFollowers := record.Last != l.record.Last && !strings.HasPrefix(record.Leader, soloMark)
-	if writesWithFollowers && l.polledAt.Sub(l.leaderSince) >= stableAfter {
-		l.r.challenges = 0
+	writesWithFollowers := record.Last != nc.record.Last && !strings.HasPrefix(record.Leader, soloMark)
+	if writesWithFollowers && nc.polledAt.Sub(nc.leaderSince) >= stableAfter {
+		nc.s.challenges = 0
 	}
 }
 
 // NoteCaller records that a caller has just reached this replica. Of two replicas that cannot reach each other, one
 // that callers reach ends up leading. It never blocks.
-func (r *Replica) NoteCaller() {
-	if !r.hasCaller.Load() { // A store for each request would make the cores contend for its cache line.
-		r.hasCaller.Store(true)
+func (s *Replica) NoteCaller() {
+	if !s.hasCaller.Load() { // A store for each request would make the cores contend for its cache line.
+		s.hasCaller.Store(true)
 	}
 }
 
 // mayChallenge reports whether this replica may replace a living leader that no replica reaches. The caller must hold
 // Replica.mu.
-func (r *Replica) mayChallenge() bool {
+func (s *Replica) mayChallenge() bool {
 	allowed := 1
-	if r.hasCaller.Load() { // rule: a replica that callers reach gets a second challenge
+	if s.hasCaller.Load() { // rule: a replica that callers reach gets a second challenge
 		allowed = 2
 	}
-	if r.challenges >= allowed { // rule: the challenges of a replica are limited, until a leader is reached
+	if s.challenges >= allowed { // rule: the challenges of a replica are limited, until a leader is reached
 		return false
 	}
-	return r.cfg.Announce != ""
+	return s.cfg.Announce != ""
 }

@@ -23,41 +23,41 @@ const (
 )
 
 // Hurry polls the nodes often for a second. Call it when the connection to the leader has ended.
-func (r *Replica) Hurry() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.startFastPolls()
+func (s *Replica) Hurry() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startFastPolls()
 }
 
 // startFastPolls is Hurry with Replica.mu held.
-func (r *Replica) startFastPolls() {
-	r.fastPollsSince = time.Now()
-	for _, l := range r.links {
-		l.pollSoon()
+func (s *Replica) startFastPolls() {
+	s.fastPollsSince = time.Now()
+	for _, nc := range s.nodeConns {
+		nc.pollSoon()
 	}
 }
 
 // pollSoon schedules an extra poll if a change of leader is likely, unless the node has voted for this replica. The
 // poll comes at least four round trips after the last one, so that the connection stays mostly free for an election.
 // The caller must hold Replica.mu.
-func (l *link) pollSoon() {
-	silence := time.Since(l.changedAt)
+func (nc *nodeConn) pollSoon() {
+	silence := time.Since(nc.changedAt)
 	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
-	likely := time.Since(l.r.fastPollsSince) < fastPollFor || nearTimeout
-	pause := max(fastPollEvery, 4*l.status.Latency)
-	if likely && pause < pollEvery && l.record.Promised.Replica != l.r.cfg.ID {
-		l.extraPoll.Reset(pause - time.Since(l.polledAt))
+	likely := time.Since(nc.s.fastPollsSince) < fastPollFor || nearTimeout
+	pause := max(fastPollEvery, 4*nc.status.Latency)
+	if likely && pause < pollEvery && nc.record.Promised.Replica != nc.s.cfg.ID {
+		nc.extraPoll.Reset(pause - time.Since(nc.polledAt))
 	}
 }
 
 // Suspect records that the leader's port refuses connections, within a second after a connection to it has ended.
 // Unless the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
-func (r *Replica) Suspect(leader Leader) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.suspect = leader.ID
-	r.suspectedAt = time.Now()
-	r.startFastPolls()
+func (s *Replica) Suspect(leader Leader) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.suspect = leader.ID
+	s.suspectedAt = time.Now()
+	s.startFastPolls()
 }
 
 // Reassure writes fast heartbeats for three seconds, or until the reign is over, and then returns. Call it when a
@@ -69,17 +69,18 @@ func (reign *Reign) Reassure() {
 			return
 		case <-time.After(fastHeartbeatEvery):
 		}
-		reign.r.mu.Lock()
-		if time.Since(reign.r.history.writtenAt) >= fastHeartbeatEvery {
+		reign.s.mu.Lock()
+		if time.Since(reign.s.history.writtenAt) >= fastHeartbeatEvery {
 			reign.write(nil, nil)
 		}
-		reign.r.mu.Unlock()
+		reign.s.mu.Unlock()
 	}
 }
 
 // Stalled reports that a quorum of the nodes answers and has shown no new batch for a second: no replica has a leader.
-func (r *Replica) Stalled() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.countLinks(func(l *link) bool { return l.up && l.polledAt.Sub(r.progressAt) > stalledAfter }) >= r.quorum
+func (s *Replica) Stalled() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	showsStall := func(nc *nodeConn) bool { return nc.up && nc.polledAt.Sub(s.progressAt) > stalledAfter }
+	return s.countNodes(showsStall) >= s.quorum
 }

@@ -31,7 +31,7 @@ func threeNodes() []Node { return []Node{NewMemory("a"), NewMemory("b"), NewMemo
 func stoppedFollower(t *testing.T) *Replica {
 	r := openSelf(t, threeNodes()...)
 	r.Close()
-	show(r.links, voteFor("old", 5), batchOf(5, 1), batchOf(5, 2))
+	show(r.nodeConns, voteFor("old", 5), batchOf(5, 1), batchOf(5, 2))
 	return r
 }
 
@@ -66,16 +66,16 @@ func polledAfter(gap time.Duration, change nodeChange) nodeChange {
 	}
 }
 
-// show has each link observe each change in a poll of its own.
-func show(links []*link, changes ...nodeChange) {
+// show has each nodeConn observe each change in a poll of its own.
+func show(nodeConns []*nodeConn, changes ...nodeChange) {
 	for _, change := range changes {
 		time.Sleep(pollEvery)
-		record := links[0].record
+		record := nodeConns[0].record
 		record.Remembers = true
 		record.Time = time.Unix(1, 0) // A later clock would decide the next term.
 		change(&record)
-		for _, l := range links {
-			l.observe(record)
+		for _, nc := range nodeConns {
+			nc.observe(record)
 		}
 	}
 }
@@ -124,7 +124,7 @@ func TestWhichChangesRestartTheElectionTimeout(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			r := stoppedFollower(t)
 
-			show(r.links, test.changes...)
+			show(r.nodeConns, test.changes...)
 
 			if silence := r.snapshot().Nodes[0].Silence; (silence == 0) != test.restarts {
 				t.Errorf("%s: got a silence of %v, want that the timeout restarts: %t",
@@ -152,7 +152,7 @@ func TestAnotherReplicasRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
 			{Promise{Term: 9, Replica: "self"}, result{3, true}},
 			{Promise{Term: 10, Replica: "self"}, result{4, true}},
 		} {
-			show(r.links, voteFor(step.vote.Replica, step.vote.Term))
+			show(r.nodeConns, voteFor(step.vote.Replica, step.vote.Term))
 
 			if got := (result{r.snapshot().FailedTerms, time.Since(r.fastPollsSince) == 0}); got != step.want {
 				t.Errorf("after the vote %+v: got %+v, want %+v", step.vote, got, step.want)
@@ -176,17 +176,17 @@ func TestACandidateSkipsFiveTermsIfAQuorumShowsARetry(t *testing.T) {
 	} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			r := stoppedFollower(t)
-			show(r.links, voteFor("b", 6))
+			show(r.nodeConns, voteFor("b", 6))
 			if test.retried > 0 {
-				show(r.links[:test.retried], voteFor("b", 7))
+				show(r.nodeConns[:test.retried], voteFor("b", 7))
 			}
-			for _, l := range r.links[:test.down] {
-				l.markDisconnected(context.DeadlineExceeded)
+			for _, nc := range r.nodeConns[:test.down] {
+				nc.markDisconnected(context.DeadlineExceeded)
 			}
 
 			r.Elect(t.Context(), test.ownTerm+1)
 
-			if asked := r.links[2].ballot.requestedTerm; asked != test.wantTerm {
+			if asked := r.nodeConns[2].ballot.requestedTerm; asked != test.wantTerm {
 				t.Errorf("%s: it asks for the term %d, want %d", name, asked, test.wantTerm)
 			}
 		})
@@ -208,9 +208,9 @@ func TestASlowNodeIsAskedOnlyIfItIsNeededAndIsForgivenByACommit(t *testing.T) {
 
 			r.mu.Lock()
 			var voters []string
-			for _, l := range r.links {
-				if l.ballot.term != 0 {
-					voters = append(voters, l.status.Name)
+			for _, nc := range r.nodeConns {
+				if nc.ballot.term != 0 {
+					voters = append(voters, nc.status.Name)
 				}
 			}
 			if !slices.Equal(voters, want) || len(r.slowNodes) > 0 {
@@ -270,7 +270,7 @@ func TestChallengesAreForgottenOnceALeaderHasWrittenWithFollowersForTenSeconds(t
 			r := stoppedFollower(t)
 			r.challenges = 2
 
-			show(r.links[:1], func(r *Record) { r.Leader = test.leader }, test.lastPoll)
+			show(r.nodeConns[:1], func(r *Record) { r.Leader = test.leader }, test.lastPoll)
 
 			if r.challenges != test.wantChallenges {
 				t.Errorf("%s: got %d challenges, want %d", name, r.challenges, test.wantChallenges)

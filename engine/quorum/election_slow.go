@@ -25,44 +25,44 @@ const (
 	pollGapMax = 500 * time.Millisecond
 )
 
-// countAttempts updates l.attempts. record is about to replace l.record. The caller must hold Replica.mu.
-func (l *link) countAttempts(record Record) {
-	mayHaveMissedBatches := !l.record.Remembers || time.Since(l.polledAt) > pollGapMax
+// countAttempts updates nc.attempts. record is about to replace nc.record. The caller must hold Replica.mu.
+func (nc *nodeConn) countAttempts(record Record) {
+	mayHaveMissedBatches := !nc.record.Remembers || time.Since(nc.polledAt) > pollGapMax
 	switch {
-	case record.Promised.Replica != l.record.Promised.Replica, mayHaveMissedBatches:
-		l.attempts = 1
-	case record.Promised.Term != l.record.Promised.Term:
-		l.attempts++
-	case record.Last != l.record.Last && record.Last.Term == l.record.Last.Term: // rule: a second batch ends the retries
+	case record.Promised.Replica != nc.record.Promised.Replica, mayHaveMissedBatches:
+		nc.attempts = 1
+	case record.Promised.Term != nc.record.Promised.Term:
+		nc.attempts++
+	case record.Last != nc.record.Last && record.Last.Term == nc.record.Last.Term: // rule: a second batch ends the retries
 		// The first batch of a term proves nothing, because its answer may have been lost.
-		l.attempts = 0
+		nc.attempts = 0
 	}
 }
 
 // showsRetry reports that another replica has had its term, and is trying again. After a loss of data, that replica may
 // have the only copy of the state, so it is left alone. The caller must hold Replica.mu.
-func (l *link) showsRetry(record Record) bool {
-	return l.attempts > 1 && record.Remembers && record.Promised.Replica != l.r.cfg.ID
+func (nc *nodeConn) showsRetry(record Record) bool {
+	return nc.attempts > 1 && record.Remembers && record.Promised.Replica != nc.s.cfg.ID
 }
 
 // outbidRetries makes this replica's next term larger than those that a retrying replica may have taken meanwhile. The
 // nodes would refuse the very next term. The caller must hold Replica.mu, and call beginCampaign next.
-func (r *Replica) outbidRetries() {
-	retried := r.countLinks(func(l *link) bool { return l.up && l.showsRetry(l.record) })
-	if retried >= r.quorum { // rule: a candidate outbids the retries of another
-		r.campaignTerm = max(r.campaignTerm, r.highestTerm+retryTermsMax)
+func (s *Replica) outbidRetries() {
+	retried := s.countNodes(func(nc *nodeConn) bool { return nc.up && nc.showsRetry(nc.record) })
+	if retried >= s.quorum { // rule: a candidate outbids the retries of another
+		s.campaignTerm = max(s.campaignTerm, s.highestTerm+retryTermsMax)
 	}
 }
 
 // noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The caller must
 // hold Replica.mu.
-func (l *link) noteFailedRead(p Promise) {
+func (nc *nodeConn) noteFailedRead(p Promise) {
 	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
-	timedOut := l.ballot.term == p.Term || errors.Is(l.err, context.DeadlineExceeded)
-	if timedOut && l.integrity.damage == nil && !l.isSlow() {
-		l.r.slowNodes = append(l.r.slowNodes, l.status.Name)
+	timedOut := nc.ballot.term == p.Term || errors.Is(nc.err, context.DeadlineExceeded)
+	if timedOut && nc.integrity.damage == nil && !nc.isSlow() {
+		nc.s.slowNodes = append(nc.s.slowNodes, nc.status.Name)
 	}
 }
 
 // isSlow reports whether the node is among Replica.slowNodes. The caller must hold Replica.mu.
-func (l *link) isSlow() bool { return slices.Contains(l.r.slowNodes, l.status.Name) }
+func (nc *nodeConn) isSlow() bool { return slices.Contains(nc.s.slowNodes, nc.status.Name) }

@@ -8,18 +8,18 @@ func OpenByHand(cfg Config) (*Replica, error) {
 }
 
 // Elect holds an election in the given term, or in a later one if the replica needs that.
-func (r *Replica) Elect(ctx context.Context, term int64) {
-	r.mu.Lock()
-	r.campaignTerm = max(r.campaignTerm, term-1)
-	r.mu.Unlock()
-	r.campaign(ctx, "a test says so")
+func (s *Replica) Elect(ctx context.Context, term int64) {
+	s.mu.Lock()
+	s.campaignTerm = max(s.campaignTerm, term-1)
+	s.mu.Unlock()
+	s.campaign(ctx, "a test says so")
 }
 
-// PeersKept returns how many other replicas this replica has a record of.
-func (r *Replica) PeersKept() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return len(r.peers)
+// KnownServersKept returns how many other replicas this replica has a record of.
+func (s *Replica) KnownServersKept() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.knownServers)
 }
 
 // ErrNotMovedHere is an error of EnsureMoved that no caller needs to tell from others.

@@ -35,10 +35,10 @@ var (
 )
 
 // Format returns the cluster's storage format, at most 250 ms old; 0 until a node has shown it.
-func (r *Replica) Format() int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.format
+func (s *Replica) Format() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.format
 }
 
 // Format returns the storage format, which is the same throughout a reign.
@@ -47,20 +47,20 @@ func (reign *Reign) Format() int { return reign.format }
 // Upgrade ends the reign and has this replica campaign again in the newest format. That election relabels the nodes,
 // which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
 func (reign *Reign) Upgrade() {
-	reign.r.mu.Lock()
-	defer reign.r.mu.Unlock()
+	reign.s.mu.Lock()
+	defer reign.s.mu.Unlock()
 	if !reign.ended && reign.format < newestFormat {
-		reign.r.format = newestFormat
-		reign.r.history.loss = reign.loss // The next reign is the first that serves, so it must learn of a loss.
+		reign.s.format = newestFormat
+		reign.s.history.loss = reign.loss // The next reign is the first that serves, so it must learn of a loss.
 		reign.end("the storage format is being upgraded")
-		signal(reign.r.wake)
+		signal(reign.s.wake)
 	}
 }
 
 // upgradeEmbedded upgrades the format if the only node is a local file, which no other server can share. It saves a
 // copy of the file first, and stops the replica if that fails.
 func (reign *Reign) upgradeEmbedded() {
-	nodes := reign.r.cfg.Nodes
+	nodes := reign.s.cfg.Nodes
 	file, ok := nodes[0].(interface {
 		Backup(suffix string) (string, error)
 	})
@@ -73,27 +73,27 @@ func (reign *Reign) upgradeEmbedded() {
 			"%w; make room for the copy, and start the server again", reign.format, err))
 		return
 	}
-	reign.r.cfg.Log.Info("upgrading the store", "format", newestFormat, "copy", path)
+	reign.s.cfg.Log.Info("upgrading the store", "format", newestFormat, "copy", path)
 	reign.Upgrade()
 }
 
 // chooseFormat sets the label for an election. A reign in an older format cannot continue under that label. The caller
 // must hold Replica.mu.
-func (r *Replica) chooseFormat() {
-	format := cmp.Or(r.format, newestFormat)
-	name := label{nodes: r.nodeList, format: format}.String()
-	r.cluster = Cluster{Name: name, Formerly: r.nodeList, Durable: r.cfg.Durable}
-	if r.reign != nil && r.reign.format != format {
-		r.reign.end("the storage format was upgraded")
+func (s *Replica) chooseFormat() {
+	format := cmp.Or(s.format, newestFormat)
+	name := label{nodes: s.nodeList, format: format}.String()
+	s.cluster = Cluster{Name: name, Formerly: s.nodeList, Durable: s.cfg.Durable}
+	if s.reign != nil && s.reign.format != format {
+		s.reign.end("the storage format was upgraded")
 	}
 }
 
 // cluster returns the Cluster to send with a request for the node's vote. A node that was away may have any older
 // format, so Formerly names the label with that format. The caller must hold Replica.mu.
-func (l *link) cluster() Cluster {
-	c := l.r.cluster
-	if format := parseLabel(l.record.Cluster).format; format < parseLabel(c.Name).format {
-		c.Formerly = label{nodes: l.r.nodeList, format: format}.String()
+func (nc *nodeConn) cluster() Cluster {
+	c := nc.s.cluster
+	if format := parseLabel(nc.record.Cluster).format; format < parseLabel(c.Name).format {
+		c.Formerly = label{nodes: nc.s.nodeList, format: format}.String()
 	}
 	return c
 }
@@ -101,30 +101,30 @@ func (l *link) cluster() Cluster {
 // Failed is closed when the replica has stopped for a reason that only an operator can remove. Ready then returns that
 // reason: ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, that given to Reign.Fail, or that an
 // embedded store could not be upgraded.
-func (r *Replica) Failed() <-chan struct{} { return r.failed }
+func (s *Replica) Failed() <-chan struct{} { return s.failed }
 
 // Fail ends the reign and stops the replica for good; see Replica.Failed.
 func (reign *Reign) Fail(err error) {
-	reign.r.mu.Lock()
-	defer reign.r.mu.Unlock()
-	reign.r.fail(err)
+	reign.s.mu.Lock()
+	defer reign.s.mu.Unlock()
+	reign.s.fail(err)
 }
 
 // fail stops the replica. The caller must hold Replica.mu.
-func (r *Replica) fail(err error) {
-	if r.failure != nil {
+func (s *Replica) fail(err error) {
+	if s.failure != nil {
 		return
 	}
-	r.failure = err
-	if r.reign != nil {
-		r.reign.end(err.Error())
+	s.failure = err
+	if s.reign != nil {
+		s.reign.end(err.Error())
 	}
-	r.updateLeader()
-	r.stop()
-	close(r.failed)
+	s.updateLeader()
+	s.stop()
+	close(s.failed)
 }
 
 // lockedOut reports whether the node's label refuses this replica for good.
-func (l *link) lockedOut() bool {
-	return !l.up && (errors.Is(l.err, ErrNewerFormat) || errors.Is(l.err, ErrMoved))
+func (nc *nodeConn) lockedOut() bool {
+	return !nc.up && (errors.Is(nc.err, ErrNewerFormat) || errors.Is(nc.err, ErrMoved))
 }

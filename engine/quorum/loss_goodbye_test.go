@@ -10,7 +10,7 @@ import (
 )
 
 // These tests are about replicas that stop, start or have a stale DNS address at about the time of a loss of data.
-// Grants then pause, unless the last leader has the state in memory and the other replicas, its peers, vouch that
+// Grants then pause, unless the last leader has the state in memory and the other replicas that it knows vouch that
 // nobody else has led. A follower that stops cleanly vouches in advance, with a goodbye. The shared helpers are:
 //
 //   - runScenario gives a test the nodes a, b and c, in virtual time. wipe restarts nodes without their data.
@@ -88,7 +88,7 @@ func TestAGoodbyeDoesNotCountWithoutEveryCondition(t *testing.T) {
 }
 
 // The follower has granted a lease on a copy of the node. If its goodbye counted, the leader would skip the pause.
-func TestAFollowerThatLedOnAnotherPrimaryStaysAPeer(t *testing.T) {
+func TestAFollowerThatLedOnAnotherPrimaryMustStillVouch(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower := s.splitAcrossTwoPrimaries()
 		follower.moveTo(a)
@@ -139,7 +139,7 @@ func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 			leader.listFollowers()
 			time.Sleep(25 * time.Second)
 		}
-		if got := leader.PeersKept(); got != 3 {
+		if got := leader.KnownServersKept(); got != 3 {
 			s.Errorf("the leader keeps %d replicas in mind, want the last 3", got)
 		}
 	})

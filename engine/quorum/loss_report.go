@@ -94,8 +94,8 @@ func (r Report) forElection() election.Report {
 
 // givenUp reports whether an operator is giving up the node, at this replica or at another. The caller must hold
 // Replica.mu.
-func (l *link) givenUp() bool {
-	reportsGivenUp := func(other *link) bool {
+func (nc *nodeConn) givenUp() bool {
+	reportsGivenUp := func(other *nodeConn) bool {
 		record := &other.record
 		if !other.up || record.Remembers || record.Report.GivenUp == "" {
 			return false
@@ -105,9 +105,9 @@ func (l *link) givenUp() bool {
 			return false
 		}
 		names := strings.Split(record.Report.GivenUp, "\n")
-		return slices.Contains(names, l.status.Name)
+		return slices.Contains(names, nc.status.Name)
 	}
-	return slices.Contains(l.r.givenUp, l.status.Name) || slices.ContainsFunc(l.r.links, reportsGivenUp)
+	return slices.Contains(nc.s.givenUp, nc.status.Name) || slices.ContainsFunc(nc.s.nodeConns, reportsGivenUp)
 }
 
 // observeState notes what a node's record shows of the state, which this replica may have to report later. The caller
@@ -115,55 +115,55 @@ func (l *link) givenUp() bool {
 //
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
 // be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
-func (r *Replica) observeState(record Record) {
-	heldNewest := r.snapshot().HoldsNewest()
-	newer := record.Last.Compare(r.newestSeen) > 0
+func (s *Replica) observeState(record Record) {
+	heldNewest := s.snapshot().HoldsNewest()
+	newer := record.Last.Compare(s.newestSeen) > 0
 	if newer {
-		r.newestSeen = record.Last
-		r.newestSeenAt = time.Now()
-		r.failedTerms = 0
+		s.newestSeen = record.Last
+		s.newestSeenAt = time.Now()
+		s.failedTerms = 0
 		// One poll can show both a leader's resignation and the vote for its successor, which must not be interrupted.
 		// A vote that comes with the first batch that this replica sees does not count, because its age is unknown.
 		// A move, a restore or a dead candidate may have left it.
 		votedSinceBatch := record.Promised.Term > record.Last.Term
-		if votedSinceBatch && r.sawState { // rule: a vote counts even if the same poll shows a new batch
-			r.failedTerms = 1
+		if votedSinceBatch && s.sawState { // rule: a vote counts even if the same poll shows a new batch
+			s.failedTerms = 1
 		}
-		r.sawState = true
+		s.sawState = true
 	}
-	if newer && record.Remembers && !r.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
-		r.longestTTL = 0
+	if newer && record.Remembers && !s.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
+		s.longestTTL = 0
 	}
 	if newer || record.Remembers {
-		r.longestTTL = max(r.longestTTL, record.Longest)
+		s.longestTTL = max(s.longestTTL, record.Longest)
 	}
 	if heldNewest { // rule: a leader has seen its own batches, also those that no poll has shown
-		r.longestTTL = max(r.longestTTL, r.history.longestTTL())
+		s.longestTTL = max(s.longestTTL, s.history.longestTTL())
 	}
 }
 
 // sendReport sends what this replica has seen to a node that has lost data, unless the node has that already.
-func (l *link) sendReport(ctx context.Context, conn Conn) error {
-	r := l.r
-	r.mu.Lock()
-	record := l.record
-	report := Report{Seen: r.sawState, Longest: r.longestTTL, Newest: r.newestSeen.Term}
+func (nc *nodeConn) sendReport(ctx context.Context, conn Conn) error {
+	s := nc.s
+	s.mu.Lock()
+	record := nc.record
+	report := Report{Seen: s.sawState, Longest: s.longestTTL, Newest: s.newestSeen.Term}
 	report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
 	report.WitnessTerm = record.Promised.Term
-	report.Witnesses = r.cfg.ID
-	report.RivalTerm = election.RivalTerm(r.cfg.ID, r.commits, election.Vote(record.Promised))
-	if r.snapshot().HoldsNewest() { // rule: a former leader offers its state
-		report.Term = r.history.newest().Term
+	report.Witnesses = s.cfg.ID
+	report.RivalTerm = election.RivalTerm(s.cfg.ID, s.commits, election.Vote(record.Promised))
+	if s.snapshot().HoldsNewest() { // rule: a former leader offers its state
+		report.Term = s.history.newest().Term
 	}
-	if len(r.givenUp) > 0 { // rule: the other replicas learn which nodes are given up
-		report.GivenUp = strings.Join(r.givenUp, "\n")
+	if len(s.givenUp) > 0 { // rule: the other replicas learn which nodes are given up
+		report.GivenUp = strings.Join(s.givenUp, "\n")
 		report.GivenUpAt = record.Time.Unix()
 	}
-	r.mu.Unlock()
+	s.mu.Unlock()
 	reporter, ok := conn.(Reporter)
 	isNews := report.Seen && record.Report.merge(report) != record.Report
 	if ok && isNews && !record.Remembers { // rule: every replica reports to the nodes that lost data
-		return l.callWithTimeout(func() error { return reporter.Report(ctx, report, r.cfg.Durable) })
+		return nc.callWithTimeout(func() error { return reporter.Report(ctx, report, s.cfg.Durable) })
 	}
 	return nil
 }

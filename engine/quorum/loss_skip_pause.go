@@ -11,14 +11,14 @@ import (
 )
 
 // After the nodes have lost data, grants pause until the lost leases have expired. The last leader can skip that pause,
-// since it has the whole state in memory, if the other replicas (its peers) vouch that nobody else has led. This file
+// since it has the whole state in memory, if the other replicas that it knows vouch that nobody else has led. This file
 // keeps what a replica must know for that, and makes up for a pause that was wrongly left out. SAFETY.md has the
 // steps, and package election the decisions.
 
 const (
-	// peerMemory is how long a replica still counts as a peer. A leader needs the report of each replica that it knew
-	// of within peerMemory before its last commit, or later.
-	peerMemory = time.Minute
+	// knownServerKept is how long a replica still counts as known. A leader needs the report of each replica that it
+	// knew of within knownServerKept before its last commit, or later.
+	knownServerKept = time.Minute
 	// commitsMax is the number of terms whose commits a replica keeps a record of.
 	commitsMax = 32
 )
@@ -35,64 +35,65 @@ type tenure struct {
 	listsFollowers bool          // listsFollowers says that the state machine has written KeyFollowers.
 }
 
-// peer is what a leader knows of another replica.
-type peer struct {
+// knownServer is what a leader knows of another replica.
+type knownServer struct {
 	notedAt time.Duration // notedAt is when it was last known to exist, on Config.Now.
 	retired bool          // retired says that it has stopped cleanly and need not vouch; see Reign.Dismiss.
 }
 
-// notePeers notes that the replicas with these IDs exist, and forgets those that no longer count. The caller must hold
-// Replica.mu.
-func (r *Replica) notePeers(ids ...string) {
-	maps.DeleteFunc(r.peers, func(id string, _ peer) bool { return !r.isRecentPeer(id) })
+// noteServers notes that the replicas with these IDs exist, and forgets those that no longer count. The caller must
+// hold Replica.mu.
+func (s *Replica) noteServers(ids ...string) {
+	maps.DeleteFunc(s.knownServers, func(id string, _ knownServer) bool { return !s.isRecentlyKnown(id) })
 	for _, id := range ids {
 		if id != "" {
-			r.peers[id] = peer{notedAt: r.cfg.Now(), retired: r.peers[id].retired}
+			s.knownServers[id] = knownServer{notedAt: s.cfg.Now(), retired: s.knownServers[id].retired}
 		}
 	}
 }
 
-// forgetStoppedLeader drops a peer if record shows that it has led and then stopped cleanly. That peer cannot vouch,
-// and need not, because it never campaigns again. If it has committed anything, this replica must read that from a
-// node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Replica.mu.
-func (r *Replica) forgetStoppedLeader(record Record) {
+// forgetStoppedLeader drops a known server if record shows that it has led and then stopped cleanly. That server cannot
+// vouch, and need not, because it never campaigns again. If it has committed anything, this replica must read that from
+// a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Replica.mu.
+func (s *Replica) forgetStoppedLeader(record Record) {
 	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
 	handedOver := record.Remembers && record.Last.Term == record.Promised.Term && record.Leader == ""
-	if handedOver && !r.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly is no peer
-		delete(r.peers, record.Promised.Replica)
+	if handedOver && !s.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly need not vouch
+		delete(s.knownServers, record.Promised.Replica)
 	}
 }
 
-// isRecentPeer reports that a replica was noted at most peerMemory before the last commit. The caller must hold
+// isRecentlyKnown reports that a replica was noted at most knownServerKept before the last commit. The caller must hold
 // Replica.mu.
-func (r *Replica) isRecentPeer(id string) bool {
-	return r.peers[id].notedAt >= r.history.tenure.committedAt-peerMemory
+func (s *Replica) isRecentlyKnown(id string) bool {
+	return s.knownServers[id].notedAt >= s.history.tenure.committedAt-knownServerKept
 }
 
-// noteFollowers notes the followers in KeyFollowers as peers if batch replaces that list, so that a follower which has
-// just left still counts. Call it before batch is applied. The caller must hold Replica.mu.
-func (r *Replica) noteFollowers(batch []Entry) {
+// noteFollowers notes the followers in KeyFollowers as known servers if batch replaces that list, so that a follower
+// which has just left still counts. Call it before batch is applied. The caller must hold Replica.mu.
+func (s *Replica) noteFollowers(batch []Entry) {
 	if slices.ContainsFunc(batch, func(e Entry) bool { return e.Key == KeyFollowers }) {
-		r.history.tenure.listsFollowers = true
-		r.notePeers(strings.Fields(r.history.state[KeyFollowers])...)
+		s.history.tenure.listsFollowers = true
+		s.noteServers(strings.Fields(s.history.state[KeyFollowers])...)
 	}
 }
 
 // tenure copies what this replica knows of its time as the leader, for package election. The caller must hold
 // Replica.mu.
-func (r *Replica) tenure() election.Tenure {
-	peers := strings.Fields(r.history.state[KeyFollowers])
-	for id := range r.peers {
-		if r.isRecentPeer(id) { // rule: a replica that was known a moment ago must vouch too
-			peers = append(peers, id)
+func (s *Replica) tenure() election.Tenure {
+	ids := strings.Fields(s.history.state[KeyFollowers])
+	for id := range s.knownServers {
+		if s.isRecentlyKnown(id) { // rule: a replica that was known a moment ago must vouch too
+			ids = append(ids, id)
 		}
 	}
-	t := r.history.tenure
+	t := s.history.tenure
+	needNotVouch := func(id string) bool { return id == s.cfg.ID || s.knownServers[id].retired }
 	return election.Tenure{
 		Since:          t.since,
-		SinceCommit:    r.cfg.Now() - t.committedAt,
+		SinceCommit:    s.cfg.Now() - t.committedAt,
 		ListsFollowers: t.listsFollowers,
-		Peers:          slices.DeleteFunc(peers, func(id string) bool { return id == r.cfg.ID || r.peers[id].retired }),
+		KnownServers:   slices.DeleteFunc(ids, needNotVouch),
 	}
 }
 
@@ -112,18 +113,18 @@ type Goodbye struct {
 
 // Retire ends the campaigns of a follower that is about to Close, and returns its goodbye. It does nothing and returns
 // nil if this replica leads, campaigns, or knows no leader.
-func (r *Replica) Retire() *Goodbye {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.campaigning { // rule: a candidate says no goodbye
+func (s *Replica) Retire() *Goodbye {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.campaigning { // rule: a candidate says no goodbye
 		return nil
 	}
-	if r.reign != nil || r.leader.ID == "" { // rule: only a follower says goodbye
+	if s.reign != nil || s.leader.ID == "" { // rule: only a follower says goodbye
 		return nil
 	}
-	r.retired = true
-	rivalTerm := election.RivalTerm(r.cfg.ID, r.commits, election.Vote{Term: r.leader.Term, Replica: r.leader.ID})
-	return &Goodbye{ID: r.cfg.ID, Leader: r.leader.ID, RivalTerm: rivalTerm, Newest: r.newestSeen.Term}
+	s.retired = true
+	rivalTerm := election.RivalTerm(s.cfg.ID, s.commits, election.Vote{Term: s.leader.Term, Replica: s.leader.ID})
+	return &Goodbye{ID: s.cfg.ID, Leader: s.leader.ID, RivalTerm: rivalTerm, Newest: s.newestSeen.Term}
 }
 
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
@@ -132,51 +133,51 @@ func (r *Replica) Retire() *Goodbye {
 // The goodbye counts only after a commit, because an unknown replica might lead already, and the follower would have
 // been the one to report it. The commit proves that this leader still had the nodes' votes.
 func (reign *Reign) Dismiss(goodbye Goodbye) {
-	r := reign.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	s := reign.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
-	case goodbye.Leader != r.cfg.ID: // rule: a goodbye counts only for the leader that it names
+	case goodbye.Leader != s.cfg.ID: // rule: a goodbye counts only for the leader that it names
 		return
-	case goodbye.RivalTerm >= r.history.tenure.since: // rule: a follower that saw a rival stays a peer
+	case goodbye.RivalTerm >= s.history.tenure.since: // rule: a follower that saw a rival must still vouch
 		return
-	case goodbye.Newest > reign.vote.Term: // rule: a follower that saw a newer term stays a peer
+	case goodbye.Newest > reign.vote.Term: // rule: a follower that saw a newer term must still vouch
 		return
 	}
 	reign.write(nil, func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.peers[goodbye.ID] = peer{notedAt: r.cfg.Now(), retired: true}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.knownServers[goodbye.ID] = knownServer{notedAt: s.cfg.Now(), retired: true}
 	})
 }
 
 // noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The caller must hold
 // Replica.mu.
-func (r *Replica) noteCommit(vote Promise, longest time.Duration) {
+func (s *Replica) noteCommit(vote Promise, longest time.Duration) {
 	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
-	for i, known := range slices.Backward(r.commits) {
+	for i, known := range slices.Backward(s.commits) {
 		if known.Vote == commit.Vote {
-			r.commits[i] = commit
+			s.commits[i] = commit
 			return
 		}
 	}
-	excess := max(0, len(r.commits)+1-commitsMax)
-	r.commits = append(r.commits[excess:], commit)
+	excess := max(0, len(s.commits)+1-commitsMax)
+	s.commits = append(s.commits[excess:], commit)
 }
 
-// awaitPeers waits for peers that are slow to find the node, if only their reports are missing. The candidate's
-// heartbeats keep the others from campaigning meanwhile.
-func (r *Replica) awaitPeers(ctx context.Context, p Promise, plan election.Plan) {
+// awaitKnownServers waits for known servers that are slow to find the node, if only their reports are missing. The
+// candidate's heartbeats keep the others from campaigning meanwhile.
+func (s *Replica) awaitKnownServers(ctx context.Context, p Promise, plan election.Plan) {
 	setBusy := func(vote Promise) {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.busyVote = vote
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.busyVote = vote
 	}
 	setBusy(p)
 	defer setBusy(Promise{})
-	r.waitUntil(ctx, election.ReconnectWait, func() bool {
-		lostVote := r.countLinks(func(l *link) bool { return l.ballot.term == p.Term }) == 0
-		return lostVote || !r.snapshotOfVoters(p, plan).AwaitsPeers()
+	s.waitUntil(ctx, election.ReconnectWait, func() bool {
+		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.ballot.term == p.Term }) == 0
+		return lostVote || !s.snapshotOfVoters(p, plan).AwaitsKnownServers()
 	})
 }
 
@@ -189,43 +190,43 @@ func (reign *Reign) SkippedPause() bool { return reign.loss.skippedPause }
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
 // If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its reign.
-func (r *Replica) MergeSkips(heard []Skip) []Skip {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.mergeEvents(heard...)
-	return r.recoveryEvents
+func (s *Replica) MergeSkips(heard []Skip) []Skip {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mergeEvents(heard...)
+	return s.recoveryEvents
 }
 
 // mergeEvents is MergeSkips with Replica.mu held.
-func (r *Replica) mergeEvents(heard ...election.RecoveryEvent) {
-	r.recoveryEvents = election.MergeEvents(r.recoveryEvents, heard)
-	r.commits = election.RecordHiddenCommits(r.recoveryEvents, r.commits)
-	serves := r.reign != nil && r.reign.leads && !r.reign.resigned
-	if serves && election.UncoveredTTL(r.recoveryEvents) > 0 { // rule: a hidden loss causes a pause
-		r.reign.pauseLate()
+func (s *Replica) mergeEvents(heard ...election.RecoveryEvent) {
+	s.recoveryEvents = election.MergeEvents(s.recoveryEvents, heard)
+	s.commits = election.RecordHiddenCommits(s.recoveryEvents, s.commits)
+	serves := s.reign != nil && s.reign.leads && !s.reign.resigned
+	if serves && election.UncoveredTTL(s.recoveryEvents) > 0 { // rule: a hidden loss causes a pause
+		s.reign.pauseLate()
 	}
 }
 
 // MergeSkips is Replica.MergeSkips of the replica that leads.
-func (reign *Reign) MergeSkips(heard []Skip) []Skip { return reign.r.MergeSkips(heard) }
+func (reign *Reign) MergeSkips(heard []Skip) []Skip { return reign.s.MergeSkips(heard) }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
 // of the reign. The next reign then begins with the pause and with empty budgets, whoever leads. The caller must hold
 // Replica.mu.
 func (reign *Reign) pauseLate() {
-	r := reign.r
-	r.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
+	s := reign.s
+	s.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
-	plan := election.PlanLatePause(r.snapshot(), r.recoveryEvents)
-	term := election.LastTerm(reign.vote.Term, r.recoveryEvents)
-	pause := election.Paused(term, election.UncoveredTTL(r.recoveryEvents))
-	entries := append(r.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(r.pauseEnd(reign.Clock(), plan))})
+	plan := election.PlanLatePause(s.snapshot(), s.recoveryEvents)
+	term := election.LastTerm(reign.vote.Term, s.recoveryEvents)
+	pause := election.Paused(term, election.UncoveredTTL(s.recoveryEvents))
+	entries := append(s.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(s.pauseEnd(reign.Clock(), plan))})
 	reign.write(entries, func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.mergeEvents(pause)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.mergeEvents(pause)
 		reign.end("it begins anew with a pause")
-		signal(r.wake)
+		signal(s.wake)
 	})
 	reign.resigned = true
 }

@@ -222,7 +222,7 @@ func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
 
 // The second failover erases the vote while the leader waits for its follower. The leader must campaign again at once,
 // instead of waiting out the 5 s.
-func TestACandidateStopsWaitingForPeersWhenItHasLostItsVote(t *testing.T) {
+func TestACandidateStopsWaitingForKnownServersWhenItHasLostItsVote(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		follower.disconnect(a)
@@ -354,8 +354,8 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 	})
 }
 
-// loseElectionTo has a leader see the node's vote for a rival, which makes that rival its peer. The rival then leads,
-// and the former leader follows it.
+// loseElectionTo has a leader see the node's vote for a rival, which makes that rival one of its known servers. The
+// rival then leads, and the former leader follows it.
 func (p oneNodeReplica) loseElectionTo(rival oneNodeReplica) {
 	rival.hold("check", a)
 	p.disconnect(a)

@@ -34,7 +34,7 @@ type input struct {
 	replica replicaID
 	node    nodeID    // node is set if the step calls a node.
 	broken  bool      // broken is set if the connection to that node has ended.
-	peer    replicaID // peer is the replica that tells of its known losses and pauses, in the step hearEvents.
+	speaker replicaID // speaker is the replica that tells of its known losses and pauses, in the step hearEvents.
 }
 
 type output struct {
@@ -102,7 +102,7 @@ func (c *cache) run(in input) output {
 		out.event = c.callNode(d, in)
 		out.node = c.saveNode()
 	case a == hearEvents:
-		out.event = d.hear(c.replicaStates[in.peer].recoveries)
+		out.event = d.hear(c.replicaStates[in.speaker].recoveries)
 	default:
 		d.do(in.step)
 	}

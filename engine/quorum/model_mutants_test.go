@@ -22,7 +22,7 @@ var neededRules = map[string]string{
 	"every replica reports to the nodes that lost data":                    "one node and a cold start",
 	"a cold start reads the reports at the end of its second":              "one node and a cold start",
 	"a leader has seen its own batches, also those that no poll has shown": "one node and a cold start",
-	"each peer vouches on a quorum of the nodes":                           "one node and a restart from a snapshot",
+	"each known server vouches on a quorum of the nodes":                   "one node and a restart from a snapshot",
 	"a hidden loss causes a pause":                                         "one node and a late pause",
 	"a replica reports a loss that it has missed":                          "one node and a late pause",
 
@@ -38,8 +38,8 @@ var neededRules = map[string]string{
 var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
-	Old:  "l.enqueue(l.confirmVote(p, plan.Cold))",
-	New:  "if MUTANT { l.ballot.confirmedTerm = p.Term } else { l.enqueue(l.confirmVote(p, plan.Cold)) }",
+	Old:  "nc.enqueue(nc.confirmVote(p, plan.Cold))",
+	New:  "if MUTANT { nc.ballot.confirmedTerm = p.Term } else { nc.enqueue(nc.confirmVote(p, plan.Cold)) }",
 }
 
 // forgetLongestTTL removes a rule that is a plain statement, and so has no condition to switch off.

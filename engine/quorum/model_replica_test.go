@@ -14,7 +14,7 @@ import (
 
 // For the model check (model_test.go), this file lets a real Replica take one step at a time, in place of its
 // goroutines. It is the only part of the checker that uses a Replica's unexported fields. It only decides when a step
-// is due, and the real code carries the step out. A link is the replica's connection to one node.
+// is due, and the real code carries the step out. A nodeConn is the replica's connection to one node.
 
 const (
 	// keyLease is the entry of the one lease whose permit must never be granted twice.
@@ -39,7 +39,7 @@ type notes struct {
 	vote       Promise
 	plan       election.Plan
 	knownOffer int64
-	// queued has what link.calls would have for each node.
+	// queued has what nodeConn.calls would have for each node.
 	queued [nodesMax]queuedCall
 
 	// sawLease is set once the replica has granted the lease, or seen the lease or its pause on an intact node.
@@ -71,10 +71,11 @@ type replicaState struct {
 	recoveries   []Skip  // recoveries has the losses and pauses that the replica knows of.
 }
 
-// replicaHashes identifies a state. Each link has a hash of its own, so that the nodes can be compared in any order.
+// replicaHashes identifies a state. Each nodeConn has a hash of its own, so that the nodes can be compared in any
+// order.
 type replicaHashes struct {
-	links [nodesMax]uint64
-	rest  uint64 // rest is the hash of everything but the links.
+	nodeConns [nodesMax]uint64
+	rest      uint64 // rest is the hash of everything but the nodeConns.
 }
 
 // driver runs a Replica.
@@ -85,7 +86,7 @@ type driver struct {
 	layout layout
 }
 
-// silentNode never answers, which parks the goroutine of its link. The driver brings a connection for each step.
+// silentNode never answers, which parks the goroutine of its nodeConn. The driver brings a connection for each step.
 type silentNode string
 
 func (n silentNode) Name() string { return string(n) }
@@ -134,7 +135,7 @@ func (d *driver) do(s step) {
 		d.vote = r.beginCampaign()
 		d.plan = election.Plan{}
 		d.knownOffer = r.snapshot().BetterOffer()
-		r.requestVotes(r.links, d.vote)
+		r.requestVotes(r.nodeConns, d.vote)
 		d.await(awaitingVotes, getVote)
 	case countVotes:
 		d.plan, _ = election.PlanTakeover(r.snapshot())
@@ -165,16 +166,16 @@ func (d *driver) do(s step) {
 // await enters the next stage. It moves the calls that the real code has just queued into d.queued, as steps of kind a.
 func (d *driver) await(next stage, a action) {
 	d.stage = next
-	for n, l := range d.r.links {
+	for n, l := range d.r.nodeConns {
 		if len(l.calls) > 0 {
 			d.queued[n] = queuedCall{action: a, call: <-l.calls}
 		}
 	}
 }
 
-// call takes a step that calls a node, as the goroutine of the link would.
+// call takes a step that calls a node, as the goroutine of the nodeConn would.
 func (d *driver) call(s step, conn Conn) (e event) {
-	l := d.r.links[s.node]
+	l := d.r.nodeConns[s.node]
 	run := func(c call) {
 		err := c(context.Background(), conn)
 		if err != nil {
@@ -200,7 +201,7 @@ func (d *driver) call(s step, conn Conn) (e event) {
 	return e
 }
 
-// takeOver ends an election. Replica.takeOver may wait for a link to read a state, which readState must then do.
+// takeOver ends an election. Replica.takeOver may wait for a nodeConn to read a state, which readState must then do.
 func (d *driver) takeOver(readState func()) event {
 	r := d.r
 	plan, _ := r.finalPlan(d.vote, d.plan, d.knownOffer)
@@ -254,7 +255,7 @@ func (d *driver) serves() bool {
 	return t != nil && t.leads && !t.resigned
 }
 
-// isConnected reports whether the link to a node is up.
+// isConnected reports whether the nodeConn to a node is up.
 func (d *driver) isConnected(node uint8) bool { return d.r.snapshot().Nodes[node].Up }
 
 func (d *driver) restore(s *replicaState) {
@@ -262,13 +263,13 @@ func (d *driver) restore(s *replicaState) {
 	d.notes = s.notes
 }
 
-// clearLeftovers clears what a finished election has left in the links. The next election overwrites those fields
+// clearLeftovers clears what a finished election has left in the nodeConns. The next election overwrites those fields
 // before it reads them, so they would only make equal states look different.
 func (d *driver) clearLeftovers() {
 	if d.stage != notCampaigning {
 		return
 	}
-	for _, l := range d.r.links {
+	for _, l := range d.r.nodeConns {
 		l.ballot.confirmed = Record{}
 		l.ballot.confirmedTerm = 0
 		if l.ballot.term == 0 {
@@ -281,16 +282,16 @@ func (d *driver) clearLeftovers() {
 
 func (d *driver) hashes() (h replicaHashes) {
 	objects := []any{d.r}
-	for _, l := range d.r.links {
+	for _, l := range d.r.nodeConns {
 		objects = append(objects, l)
 	}
 	rest := d.notes
 	rest.plan = election.Plan{Cold: d.plan.Cold}
 	rest.queued = [nodesMax]queuedCall{}
 	h.rest = combine(d.layout.hash(d.r, objects...), d.layout.hash(&rest))
-	for n, l := range d.r.links {
+	for n, l := range d.r.nodeConns {
 		isVoter := slices.Contains(d.plan.Voters, nodeName(uint8(n)))
-		h.links[n] = combine(d.layout.hash(l, objects...), combine(hashOf(isVoter), hashOf(d.queued[n].action)))
+		h.nodeConns[n] = combine(d.layout.hash(l, objects...), combine(hashOf(isVoter), hashOf(d.queued[n].action)))
 	}
 	return h
 }

@@ -19,11 +19,11 @@ import (
 //
 // The check leaves these things to the simulations and the other tests:
 //
-//   - Time. It stands still, so no lease, pause or peer expires. The clocks of the nodes agree.
+//   - Time. It stands still, so no lease, pause or known server expires. The clocks of the nodes agree.
 //   - Lost answers. A call that has changed a node is always answered, and a connection ends only by an error or a
 //     restart. A poll with its report is one step, and so is a whole reload.
 //   - Replica.campaign itself. The check has a copy of its order, in which checking the confirmations and reading the
-//     state are one step, and which skips Replica.awaitPeers.
+//     state are one step, and which skips Replica.awaitKnownServers.
 //   - Saves that take time or fail, and the floor of the pause, which is too short for the lease.
 //   - DNS, and so a node whose address leads to two servers.
 //   - Damage to a stored state, and nodes that are declared durable.

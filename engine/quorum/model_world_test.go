@@ -399,9 +399,9 @@ func (m *model) comeBack(w *world, s step) event {
 			m.runReplica(w, step{action: poll, replica: s.replica, node: n})
 		}
 	}
-	hear := func(listener, peer uint8) event {
+	hear := func(listener, speaker uint8) event {
 		heard := step{action: hearEvents, replica: listener}
-		out := m.run(input{step: heard, replica: w.replicas[listener], peer: w.replicas[peer]})
+		out := m.run(input{step: heard, replica: w.replicas[listener], speaker: w.replicas[speaker]})
 		w.replicas[listener] = out.replica
 		return out.event
 	}
@@ -414,7 +414,7 @@ func (m *model) hash(w world) uint64 {
 	var nodes uint64
 	for n := range m.nodes {
 		var column struct {
-			links          [replicasMax]uint64
+			nodeConns      [replicasMax]uint64
 			node, snapshot nodeID
 			broken         [replicasMax]bool
 			reported       [replicasMax][replicasMax]bool
@@ -422,7 +422,7 @@ func (m *model) hash(w world) uint64 {
 		column.node = w.nodes[n]
 		column.snapshot = w.snapshots[n]
 		for i := range m.replicas {
-			column.links[i] = m.replica(&w, i).hashes.links[n]
+			column.nodeConns[i] = m.replica(&w, i).hashes.nodeConns[n]
 			column.broken[i] = w.broken[i].has(n)
 			for reporter := range m.replicas {
 				column.reported[i][reporter] = w.duties.reported[i][reporter].has(n)

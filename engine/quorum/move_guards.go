@@ -88,23 +88,23 @@ func (m *move) areOutdatedMarks(marked []*member) bool {
 // Say a move makes the node part of another list, and the node then loses that label with its data. A cold start there
 // would begin a second cluster, so the replica remembers the label until the node is intact and in service again, as
 // after a move back. A cold start cannot miss this check, because confirmVote reads each voter's record.
-func (l *link) checkLabel(record Record) error {
+func (nc *nodeConn) checkLabel(record Record) error {
 	found := parseLabel(record.Cluster)
-	if err := found.check(l.r.nodeList); err != nil {
+	if err := found.check(nc.s.nodeList); err != nil {
 		hasLeft := errors.Is(err, ErrOtherCluster) || errors.Is(err, ErrMoved)
 		// The address may also lead to a node of an unrelated cluster for a while.
-		sameServer := record.Server != "" && record.Server == l.record.Server
-		isOwnNode := sameServer || slices.Contains(strings.Fields(found.nodes), l.status.Name)
+		sameServer := record.Server != "" && record.Server == nc.record.Server
+		isOwnNode := sameServer || slices.Contains(strings.Fields(found.nodes), nc.status.Name)
 		if hasLeft && isOwnNode { // rule: a replica remembers that a move has taken its node
-			l.moveMark = record.Cluster
+			nc.moveMark = record.Cluster
 		}
 		return err
 	}
 	if record.Remembers { // rule: a move back returns a node to its replicas
-		l.moveMark = ""
+		nc.moveMark = ""
 	}
-	if l.moveMark != "" && l.r.snapshot().Cold() { // rule: no cold start on a node that a move has taken
-		return fmt.Errorf("%w: it said %q before it lost data; %s", ErrOtherCluster, l.moveMark, seeFailedMoves)
+	if nc.moveMark != "" && nc.s.snapshot().Cold() { // rule: no cold start on a node that a move has taken
+		return fmt.Errorf("%w: it said %q before it lost data; %s", ErrOtherCluster, nc.moveMark, seeFailedMoves)
 	}
 	return nil
 }

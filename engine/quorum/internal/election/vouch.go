@@ -10,7 +10,7 @@ import (
 // Say A leads, B follows, and their only Redis fails over to a copy that lacks the last batches. A still has those in
 // its memory. It would have to pause grants only if B had led meanwhile, and B can report that it has not. This file
 // decides whether the other replicas vouch for the candidate's state like that, so that the pause is skipped. Here B is
-// A's "peer". If B had led, it would be A's "rival".
+// a "known server" of A. If B had led, it would be A's "rival".
 
 const (
 	// outageMax is for how long after its last commit a replica trusts that it knows all other replicas. The longer the
@@ -33,8 +33,8 @@ type Tenure struct {
 	SinceCommit time.Duration
 	// ListsFollowers says that the replica has kept a list of its followers.
 	ListsFollowers bool
-	// Peers has the IDs of the other replicas that it knew in the minute before that commit, or has seen since.
-	Peers []string
+	// KnownServers has the IDs of the other replicas that it knew in the minute before that commit, or has seen since.
+	KnownServers []string
 }
 
 // reasonToPause explains, for the log, why a known replica may have committed a batch that the state in memory lacks.
@@ -75,26 +75,26 @@ func (s Snapshot) showsRival(n Node) bool {
 	return false
 }
 
-// missingReport returns a reason to pause until each peer has reported on a quorum of the nodes, after it saw their
-// votes. From then on the peer cannot commit in an earlier term, so its report stays true.
+// missingReport returns a reason to pause until each known server has reported on a quorum of the nodes, after it saw
+// their votes. From then on that server cannot commit in an earlier term, so its report stays true.
 func (s Snapshot) missingReport() string {
-	for _, peer := range s.Tenure.Peers {
+	for _, id := range s.Tenure.KnownServers {
 		hasReport := func(n Node) bool {
 			if n.Report.WitnessTerm != s.CampaignTerm { // rule: a report from before the vote vouches for nothing
 				return false
 			}
-			return slices.Contains(strings.Fields(n.Report.Witnesses), peer)
+			return slices.Contains(strings.Fields(n.Report.Witnesses), id)
 		}
-		if s.count(hasReport) < s.quorum() { // rule: each peer vouches on a quorum of the nodes
+		if s.count(hasReport) < s.quorum() { // rule: each known server vouches on a quorum of the nodes
 			return "another server did not report: it has stopped or is cut off"
 		}
 	}
 	return ""
 }
 
-// AwaitsPeers reports that the candidate should put off the confirmation of its votes, because its pause would be
-// skipped if some peers reported, and those may yet find the node.
-func (s Snapshot) AwaitsPeers() bool {
+// AwaitsKnownServers reports that the candidate should put off the confirmation of its votes, because its pause would
+// be skipped if some known servers reported, and those may yet find the node.
+func (s Snapshot) AwaitsKnownServers() bool {
 	voters, _ := s.voters()
 	return s.othersMayBeLate() && s.firmReasonToPause(voters) == "" && s.missingReport() != ""
 }

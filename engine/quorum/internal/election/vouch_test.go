@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// After a loss of data, the last leader skips the pause of grants if its peers vouch that no other replica (a "rival")
-// has led. A peer vouches as a "witness", by a report to a node whose vote it has seen. These tests share three values
-// with election_test.go: term is the candidate's term, 10, and older and newer are batches of the terms 5 and 6.
+// After a loss of data, the last leader skips the pause of grants if its known servers vouch that no other replica (a
+// "rival") has led. A known server vouches as a "witness", by a report to a node whose vote it has seen. These tests
+// share three values with election_test.go: term is the candidate's term, 10, and older and newer are batches of the
+// terms 5 and 6.
 
 // vouchedFor returns an election on three empty nodes that barely meets each condition for skipping the pause. The
-// peers p and q are witnesses on two nodes each, and the last rival led one term before the candidate began.
+// known servers p and q are witnesses on two nodes each, and the last rival led one term before the candidate began.
 func vouchedFor() Snapshot {
 	s := Snapshot{
 		ID: "self", CampaignTerm: term, Own: newer, Newest: newer, OwnLongest: time.Hour,
 		Tenure: Tenure{
-			Since: older.Term, SinceCommit: 2 * time.Minute, ListsFollowers: true, Peers: []string{"p", "q"},
+			Since: older.Term, SinceCommit: 2 * time.Minute, ListsFollowers: true, KnownServers: []string{"p", "q"},
 		},
 	}
 	for i, witnesses := range []string{"p q self", "p", "q"} {
@@ -34,17 +35,17 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 		t.Fatalf("got the plan %+v, want one that skips the pause with the state in memory", plan)
 	}
 	for name, change := range map[string]func(*Snapshot){
-		"it saw a newer batch":        func(s *Snapshot) { s.Newest.Number++ },
-		"its last commit is too old":  func(s *Snapshot) { s.Tenure.SinceCommit++ },
-		"it lists no followers":       func(s *Snapshot) { s.Tenure.ListsFollowers = false },
-		"a newer state is offered":    func(s *Snapshot) { s.Nodes[1].Report.OfferedTerm++ },
-		"a replica saw a newer term":  func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
-		"a rival led in its terms":    func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
-		"a batch contradicts it":      func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
-		"a peer reached only one":     func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
-		"a report is before the vote": func(s *Snapshot) { s.Nodes[1].Report.WitnessTerm-- },
+		"it saw a newer batch":            func(s *Snapshot) { s.Newest.Number++ },
+		"its last commit is too old":      func(s *Snapshot) { s.Tenure.SinceCommit++ },
+		"it lists no followers":           func(s *Snapshot) { s.Tenure.ListsFollowers = false },
+		"a newer state is offered":        func(s *Snapshot) { s.Nodes[1].Report.OfferedTerm++ },
+		"a replica saw a newer term":      func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
+		"a rival led in its terms":        func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
+		"a batch contradicts it":          func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
+		"a known server reached only one": func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
+		"a report is before the vote":     func(s *Snapshot) { s.Nodes[1].Report.WitnessTerm-- },
 		"a node is given up": func(s *Snapshot) {
-			s.Tenure.Peers = nil
+			s.Tenure.KnownServers = nil
 			s.Nodes[2] = Node{Name: "c", GivenUp: true}
 		},
 	} {

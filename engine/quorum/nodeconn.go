@@ -24,15 +24,15 @@ const (
 	busyPollTrips = 10
 )
 
-// link is a node and the one connection to it, which a goroutine of its own uses.
-type link struct {
-	r         *Replica      // r is the replica that the link belongs to.
+// nodeConn is a node and the one connection to it, which a goroutine of its own uses.
+type nodeConn struct {
+	s         *Replica      // s is the replica that the nodeConn belongs to.
 	node      Node          // node makes the connections.
 	calls     chan call     // calls has the next call of an election. A newer call replaces one that has not begun.
 	wake      chan struct{} // wake signals that there may be something to write.
 	extraPoll *time.Timer   // extraPoll fires for a poll between the regular ones; see pollSoon.
 
-	// Only the link's goroutine uses these fields.
+	// Only the nodeConn's goroutine uses these fields.
 	merger       merger      // merger makes one write of several batches.
 	deadline     *time.Timer // deadline ends the connection when an answer does not come.
 	partsWritten int         // partsWritten counts the parts of a reload that were written since the vote.
@@ -71,21 +71,21 @@ type ballot struct {
 	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
 	intact        bool          // intact is set if it had lost nothing when it voted, or was reloaded since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
-	confirmed     Record        // confirmed is link.record at that confirmation.
+	confirmed     Record        // confirmed is nodeConn.record at that confirmation.
 }
 
-// call is a step of an election that the link's goroutine runs. An error ends the connection.
+// call is a step of an election that the nodeConn's goroutine runs. An error ends the connection.
 type call func(context.Context, Conn) error
 
 // run keeps the node connected until ctx ends.
-func (l *link) run(ctx context.Context) {
+func (nc *nodeConn) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		began := time.Now()
-		err := l.serve(ctx)
+		err := nc.serve(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		l.markDisconnected(err)
+		nc.markDisconnected(err)
 		select {
 		case <-time.After(pollEvery - time.Since(began)):
 		case <-ctx.Done():
@@ -94,35 +94,35 @@ func (l *link) run(ctx context.Context) {
 }
 
 // serve connects to the node and uses the connection until it breaks.
-func (l *link) serve(ctx context.Context) error {
+func (nc *nodeConn) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	l.deadline = time.AfterFunc(answerTimeout, func() { cancel(context.DeadlineExceeded) })
-	defer l.deadline.Stop()
-	conn, err := l.node.Connect(ctx)
-	l.deadline.Stop()
+	nc.deadline = time.AfterFunc(answerTimeout, func() { cancel(context.DeadlineExceeded) })
+	defer nc.deadline.Stop()
+	conn, err := nc.node.Connect(ctx)
+	nc.deadline.Stop()
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
 	defer func() { _ = conn.Close() }()
 	poll := time.NewTicker(pollEvery)
 	defer poll.Stop()
-	err = l.poll(ctx, conn)
+	err = nc.poll(ctx, conn)
 	for err == nil {
 		select {
-		case <-l.wake:
+		case <-nc.wake:
 			// Yielding lets requests that have already been read join this write.
 			runtime.Gosched()
-			err = l.replicate(ctx, conn)
-		case call := <-l.calls:
+			err = nc.replicate(ctx, conn)
+		case call := <-nc.calls:
 			err = call(ctx, conn)
-		case <-l.extraPoll.C:
-			if !l.skipExtraPollForWrite() && !l.skipPollForElection() {
-				err = l.poll(ctx, conn)
+		case <-nc.extraPoll.C:
+			if !nc.skipExtraPollForWrite() && !nc.skipPollForElection() {
+				err = nc.poll(ctx, conn)
 			}
 		case <-poll.C:
-			if !l.skipPollForElection() && !l.skipPollForWrite() {
-				err = l.routinePoll(ctx, conn)
+			if !nc.skipPollForElection() && !nc.skipPollForWrite() {
+				err = nc.routinePoll(ctx, conn)
 			}
 		case <-ctx.Done():
 			err = ctx.Err()
@@ -132,14 +132,14 @@ func (l *link) serve(ctx context.Context) error {
 }
 
 // routinePoll polls the node, and then does the background work that is due.
-func (l *link) routinePoll(ctx context.Context, conn Conn) error {
-	if err := l.poll(ctx, conn); err != nil {
+func (nc *nodeConn) routinePoll(ctx context.Context, conn Conn) error {
+	if err := nc.poll(ctx, conn); err != nil {
 		return err
 	}
-	if err := l.candidateHeartbeat(ctx, conn); err != nil {
+	if err := nc.candidateHeartbeat(ctx, conn); err != nil {
 		return err
 	}
-	return l.scrub(ctx, conn)
+	return nc.scrub(ctx, conn)
 }
 
 // skipPollForElection reports whether a poll is left out because an election needs the connection. On a distant node a
@@ -147,20 +147,20 @@ func (l *link) routinePoll(ctx context.Context, conn Conn) error {
 //
 // A leader that takes a new term commits nothing until its voters have confirmed their votes. So it also keeps a
 // voter's connection free between the vote and that call. A node that has lost data is still polled, for its reports.
-func (l *link) skipPollForElection() bool {
-	r := l.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	votedInNewTerm := r.campaigning && r.reign != nil && l.ballot.term > r.reign.vote.Term
-	return len(l.calls) > 0 || (votedInNewTerm && l.ballot.intact)
+func (nc *nodeConn) skipPollForElection() bool {
+	s := nc.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	votedInNewTerm := s.campaigning && s.reign != nil && nc.ballot.term > s.reign.vote.Term
+	return len(nc.calls) > 0 || (votedInNewTerm && nc.ballot.intact)
 }
 
 // skipExtraPollForWrite reports whether an extra poll is left out because it would delay a write. A poll for which
 // quotas wait is not.
-func (l *link) skipExtraPollForWrite() bool {
-	l.r.mu.Lock()
-	defer l.r.mu.Unlock()
-	return len(l.wake) > 0 && !l.owesSave()
+func (nc *nodeConn) skipExtraPollForWrite() bool {
+	nc.s.mu.Lock()
+	defer nc.s.mu.Unlock()
+	return len(nc.wake) > 0 && !nc.owesSave()
 }
 
 // skipPollForWrite reports whether a routine poll is left out because a write is waiting. The poll would delay that
@@ -169,221 +169,221 @@ func (l *link) skipExtraPollForWrite() bool {
 //
 // Polls cannot stop altogether, because they show when a node is full. Nor can they use a second connection, where
 // their answers could overtake those of an election.
-func (l *link) skipPollForWrite() bool {
-	r := l.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.reign == nil || len(l.wake) == 0 {
+func (nc *nodeConn) skipPollForWrite() bool {
+	s := nc.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reign == nil || len(nc.wake) == 0 {
 		return false
 	}
-	roundTrip := l.status.Latency
+	roundTrip := nc.status.Latency
 	// On a nearby node the delay does not matter.
 	if busyPollTrips*roundTrip < pollEvery {
 		return false
 	}
-	if time.Since(l.polledAt) < busyPollTrips*roundTrip || l.otherLinkIsReading() {
+	if time.Since(nc.polledAt) < busyPollTrips*roundTrip || nc.otherNodeIsReading() {
 		return true
 	}
-	r.reign.busyPollAt = time.Now()
+	s.reign.busyPollAt = time.Now()
 	return false
 }
 
-// otherLinkIsReading reports whether writes to another node are held up by a poll or by a verification of its checksum.
+// otherNodeIsReading reports whether writes to another node are held up by a poll or by a verification of its checksum.
 // The caller must hold Replica.mu, and this replica must lead.
-func (l *link) otherLinkIsReading() bool {
-	scrubbing := func(o *link) bool { return o.integrity.scrubbing }
-	return time.Since(l.r.reign.busyPollAt) < l.status.Latency || l.r.countLinks(scrubbing) > 0
+func (nc *nodeConn) otherNodeIsReading() bool {
+	scrubbing := func(o *nodeConn) bool { return o.integrity.scrubbing }
+	return time.Since(nc.s.reign.busyPollAt) < nc.status.Latency || nc.s.countNodes(scrubbing) > 0
 }
 
 // markDisconnected notes that the connection has ended: the node's part in the present term is over.
-func (l *link) markDisconnected(err error) {
-	l.r.mu.Lock()
-	defer l.r.mu.Unlock()
-	l.failedToJoin = l.up && l.r.reign != nil && l.ballot.term == 0
-	l.up = false
-	l.ballot.requestedTerm = 0
-	l.ballot.term = 0
-	l.loading = false
-	l.err = err
-	if errors.Is(err, ErrUnwritable) && l.unwritable == nil {
-		l.r.cfg.Log.Warn("node is down", "node", l.node.Name(), "reason", err)
-		l.unwritable = err
+func (nc *nodeConn) markDisconnected(err error) {
+	nc.s.mu.Lock()
+	defer nc.s.mu.Unlock()
+	nc.failedToJoin = nc.up && nc.s.reign != nil && nc.ballot.term == 0
+	nc.up = false
+	nc.ballot.requestedTerm = 0
+	nc.ballot.term = 0
+	nc.loading = false
+	nc.err = err
+	if errors.Is(err, ErrUnwritable) && nc.unwritable == nil {
+		nc.s.cfg.Log.Warn("node is down", "node", nc.node.Name(), "reason", err)
+		nc.unwritable = err
 	}
-	if errors.Is(err, bulk.ErrDropped) && time.Since(l.logged.warnedAt) >= warnEvery {
-		l.r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", err)
-		l.logged.warnedAt = time.Now()
+	if errors.Is(err, bulk.ErrDropped) && time.Since(nc.logged.warnedAt) >= warnEvery {
+		nc.s.cfg.Log.Warn("node needs attention", "node", nc.node.Name(), "reason", err)
+		nc.logged.warnedAt = time.Now()
 	}
-	l.updateStatus()
-	l.r.updateLeader()
-	if l.lockedOut() && l.r.countLinks((*link).lockedOut) >= l.r.quorum {
-		l.r.fail(fmt.Errorf("%s: %w", l.node.Name(), err))
+	nc.updateStatus()
+	nc.s.updateLeader()
+	if nc.lockedOut() && nc.s.countNodes((*nodeConn).lockedOut) >= nc.s.quorum {
+		nc.s.fail(fmt.Errorf("%s: %w", nc.node.Name(), err))
 	}
 }
 
 // callWithTimeout makes a call to the node, ends the connection if that exceeds answerTimeout, and records the latency.
-func (l *link) callWithTimeout(do func() error) error {
-	l.deadline.Reset(answerTimeout)
+func (nc *nodeConn) callWithTimeout(do func() error) error {
+	nc.deadline.Reset(answerTimeout)
 	began := time.Now()
 	err := do()
-	l.deadline.Stop()
-	l.r.mu.Lock()
-	l.status.Latency = time.Since(began)
-	l.r.mu.Unlock()
+	nc.deadline.Stop()
+	nc.s.mu.Lock()
+	nc.status.Latency = time.Since(began)
+	nc.s.mu.Unlock()
 	return err
 }
 
 // poll reads the node's record, has the node save if quotas wait for that, and leaves a Report if it has lost data.
-func (l *link) poll(ctx context.Context, conn Conn) error {
-	if err := l.readRecord(ctx, conn); err != nil {
+func (nc *nodeConn) poll(ctx context.Context, conn Conn) error {
+	if err := nc.readRecord(ctx, conn); err != nil {
 		return err
 	}
-	if err := l.replaceSnapshot(ctx, conn); err != nil {
+	if err := nc.replaceSnapshot(ctx, conn); err != nil {
 		return err
 	}
-	return l.sendReport(ctx, conn)
+	return nc.sendReport(ctx, conn)
 }
 
 // readRecord reads the node's record, and takes note of it.
-func (l *link) readRecord(ctx context.Context, conn Conn) error {
+func (nc *nodeConn) readRecord(ctx context.Context, conn Conn) error {
 	var record Record
-	err := l.callWithTimeout(func() (err error) {
+	err := nc.callWithTimeout(func() (err error) {
 		record, err = conn.Record(ctx)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	l.r.mu.Lock()
-	defer l.r.mu.Unlock()
-	if err := l.checkLabel(record); err != nil {
+	nc.s.mu.Lock()
+	defer nc.s.mu.Unlock()
+	if err := nc.checkLabel(record); err != nil {
 		return err
 	}
-	l.up = true
-	l.observe(l.markIfDamaged(record))
-	l.pollSoon()
+	nc.up = true
+	nc.observe(nc.markIfDamaged(record))
+	nc.pollSoon()
 	return nil
 }
 
-// observe updates the link and the replica from a record that the node has just returned. The caller must hold
+// observe updates the nodeConn and the replica from a record that the node has just returned. The caller must hold
 // Replica.mu.
-func (l *link) observe(record Record) {
-	r := l.r
-	l.countAttempts(record)
-	l.polledAt = time.Now()
-	changed := record.Promised != l.record.Promised || record.Last != l.record.Last || record.Parts != l.record.Parts
-	if changed && !l.showsRetry(record) {
-		l.changedAt = l.polledAt
+func (nc *nodeConn) observe(record Record) {
+	s := nc.s
+	nc.countAttempts(record)
+	nc.polledAt = time.Now()
+	changed := record.Promised != nc.record.Promised || record.Last != nc.record.Last || record.Parts != nc.record.Parts
+	if changed && !nc.showsRetry(record) {
+		nc.changedAt = nc.polledAt
 		// A vote for another replica than the leader shows that an election is under way.
-		if record.Promised.Replica != r.leader.ID && record.Promised.Term >= r.highestTerm {
-			r.startFastPolls()
+		if record.Promised.Replica != s.leader.ID && record.Promised.Term >= s.highestTerm {
+			s.startFastPolls()
 		}
 	}
-	if record.Report.Term > l.record.Report.Term { // rule: a replica that offers its state gets an election timeout to campaign
-		l.changedAt = l.polledAt
+	if record.Report.Term > nc.record.Report.Term { // rule: a replica that offers its state gets an election timeout to campaign
+		nc.changedAt = nc.polledAt
 	}
-	polledBefore := !l.record.Time.IsZero()
-	if polledBefore && record.Last.Compare(l.record.Last) > 0 {
-		r.progressAt = l.polledAt
+	polledBefore := !nc.record.Time.IsZero()
+	if polledBefore && record.Last.Compare(nc.record.Last) > 0 {
+		s.progressAt = nc.polledAt
 	}
 	// If another replica has written a batch, the node is writable again.
-	if record.Last.Compare(l.record.Last) > 0 && record.Last.Compare(l.last) > 0 {
-		l.unwritable = nil
+	if record.Last.Compare(nc.record.Last) > 0 && record.Last.Compare(nc.last) > 0 {
+		nc.unwritable = nil
 	}
-	l.watchLeader(record)
-	record.Warning = l.warningFor(record)
-	l.logWarnings(record)
-	l.record = record
+	nc.watchLeader(record)
+	record.Warning = nc.warningFor(record)
+	nc.logWarnings(record)
+	nc.record = record
 	if record.Cluster != "" {
-		r.format = max(r.format, parseLabel(record.Cluster).format)
+		s.format = max(s.format, parseLabel(record.Cluster).format)
 	}
-	if record.Promised.Term > r.highestTerm {
-		r.highestTerm = record.Promised.Term
-		if !l.showsRetry(record) {
-			r.failedTerms++
+	if record.Promised.Term > s.highestTerm {
+		s.highestTerm = record.Promised.Term
+		if !nc.showsRetry(record) {
+			s.failedTerms++
 		}
 	}
 	// A replica that campaigns against this one may win, and the nodes may then lose every trace of its reign. So this
 	// replica needs that candidate's report before it skips a pause (loss_skip_pause.go).
-	if record.Promised.Term > r.history.newest().Term && r.snapshot().HoldsNewest() { // rule: a rival candidate is a peer
-		r.notePeers(record.Promised.Replica)
+	if record.Promised.Term > s.history.newest().Term && s.snapshot().HoldsNewest() { // rule: a rival candidate is a known server
+		s.noteServers(record.Promised.Replica)
 	}
-	if !r.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
-		r.blockedAt = l.polledAt
+	if !s.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
+		s.blockedAt = nc.polledAt
 	}
-	r.observeState(record)
-	r.forgetStoppedLeader(record)
-	r.watchCommits(record)
-	l.updateStatus()
-	r.updateLeader()
+	s.observeState(record)
+	s.forgetStoppedLeader(record)
+	s.watchCommits(record)
+	nc.updateStatus()
+	s.updateLeader()
 }
 
 // enqueue has the node's goroutine make a call of an election.
-func (l *link) enqueue(c call) {
+func (nc *nodeConn) enqueue(c call) {
 	select {
-	case <-l.calls:
+	case <-nc.calls:
 	default:
 	}
 	// This cannot block, because only the goroutine that holds elections sends.
-	l.calls <- c
+	nc.calls <- c
 }
 
 // requestVote asks the node for its vote.
-func (l *link) requestVote(p Promise) call {
+func (nc *nodeConn) requestVote(p Promise) call {
 	return func(ctx context.Context, conn Conn) error {
-		l.r.mu.Lock()
-		late := p.Term != l.r.campaignTerm
-		cluster := l.cluster()
-		l.r.mu.Unlock()
+		nc.s.mu.Lock()
+		late := p.Term != nc.s.campaignTerm
+		cluster := nc.cluster()
+		nc.s.mu.Unlock()
 		// The request waited for the node until a later election began.
 		if late {
 			return nil
 		}
 		var record Record
 		var at time.Duration
-		err := l.callWithTimeout(func() (err error) {
+		err := nc.callWithTimeout(func() (err error) {
 			record, err = conn.Promise(ctx, p, cluster)
-			at = l.r.cfg.Now()
+			at = nc.s.cfg.Now()
 			return err
 		})
-		l.r.mu.Lock()
-		defer l.r.mu.Unlock()
-		// Each link asks only once. If the node has given this vote already, two links lead to the same node.
+		nc.s.mu.Lock()
+		defer nc.s.mu.Unlock()
+		// Each nodeConn asks only once. If the node has given this vote already, two nodeConns lead to the same node.
 		if errors.Is(err, ErrRefused) && record.Promised == p {
-			l.listedTwice = true
+			nc.listedTwice = true
 		}
 		if err != nil {
 			return err
 		}
-		record = l.markIfDamaged(record)
-		if !record.Remembers && p.Term <= l.r.confirmedTerm { // rule: a node that is out joins before the votes are confirmed or not at all
+		record = nc.markIfDamaged(record)
+		if !record.Remembers && p.Term <= nc.s.confirmedTerm { // rule: a node that is out joins before the votes are confirmed or not at all
 			return fmt.Errorf("%w: it rejoins in the next term", ErrForgot)
 		}
-		l.ballot.term = p.Term
-		l.ballot.votedAt = at
-		l.ballot.intact = record.Remembers
-		l.last = record.Last
-		l.acknowledged = 0
-		l.partsWritten = 0
-		l.putAt = time.Now()
-		if l.integrity.damage != nil {
+		nc.ballot.term = p.Term
+		nc.ballot.votedAt = at
+		nc.ballot.intact = record.Remembers
+		nc.last = record.Last
+		nc.acknowledged = 0
+		nc.partsWritten = 0
+		nc.putAt = time.Now()
+		if nc.integrity.damage != nil {
 			// Without a last batch, no election chooses the damaged state.
-			l.last = Last{}
+			nc.last = Last{}
 		}
-		l.observe(record)
-		signal(l.wake)
+		nc.observe(record)
+		signal(nc.wake)
 		return nil
 	}
 }
 
 // confirmVote asks whether the node still holds its vote. In a cold start it first reads the node's reports.
-func (l *link) confirmVote(p Promise, cold bool) call {
+func (nc *nodeConn) confirmVote(p Promise, cold bool) call {
 	return func(ctx context.Context, conn Conn) error {
 		if cold { // rule: a cold start reads the reports at the end of its second
-			if err := l.readRecord(ctx, conn); err != nil {
+			if err := nc.readRecord(ctx, conn); err != nil {
 				return err
 			}
 		}
-		err := l.callWithTimeout(func() error {
+		err := nc.callWithTimeout(func() error {
 			const checkOnly = true
 			_, _, _, err := conn.Read(ctx, p, "", checkOnly)
 			return err
@@ -391,37 +391,37 @@ func (l *link) confirmVote(p Promise, cold bool) call {
 		if err != nil {
 			return err
 		}
-		l.r.mu.Lock()
-		defer l.r.mu.Unlock()
-		l.ballot.confirmedTerm = p.Term
-		l.ballot.confirmed = l.record
-		signal(l.r.wake)
+		nc.s.mu.Lock()
+		defer nc.s.mu.Unlock()
+		nc.ballot.confirmedTerm = p.Term
+		nc.ballot.confirmed = nc.record
+		signal(nc.s.wake)
 		return nil
 	}
 }
 
 // fetchState returns a call that reads the node's state. Unless the state is damaged, the call passes it to done, with
 // Replica.mu held.
-func (l *link) fetchState(p Promise, done func(*history)) call {
+func (nc *nodeConn) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
-		state, err := readState(ctx, conn, p, l.ballot.intact, func(read func() error) error {
-			if err := l.candidateHeartbeat(ctx, conn); err != nil {
+		state, err := readState(ctx, conn, p, nc.ballot.intact, func(read func() error) error {
+			if err := nc.candidateHeartbeat(ctx, conn); err != nil {
 				return err
 			}
-			return l.callWithTimeout(read)
+			return nc.callWithTimeout(read)
 		})
 		if err != nil {
 			return err
 		}
 		stored := state[keyChecksum]
-		sum, undamaged := l.verifyChecksum(state)
+		sum, undamaged := nc.verifyChecksum(state)
 		if !undamaged {
 			return nil
 		}
-		l.r.mu.Lock()
-		defer l.r.mu.Unlock()
-		done(&history{state: state, checksum: sum, matchedChecksum: stored == sum.entry(l.last).Value})
-		signal(l.r.wake)
+		nc.s.mu.Lock()
+		defer nc.s.mu.Unlock()
+		done(&history{state: state, checksum: sum, matchedChecksum: stored == sum.entry(nc.last).Value})
+		signal(nc.s.wake)
 		return nil
 	}
 }
@@ -462,115 +462,115 @@ func readState(
 
 // replicate writes what the node lacks: the batches since its last one, as many as fit into one write, or the whole
 // state.
-func (l *link) replicate(ctx context.Context, conn Conn) error {
-	r := l.r
-	r.mu.Lock()
-	reign := r.reign
-	if reign == nil || l.ballot.term != reign.vote.Term {
-		r.mu.Unlock()
+func (nc *nodeConn) replicate(ctx context.Context, conn Conn) error {
+	s := nc.s
+	s.mu.Lock()
+	reign := s.reign
+	if reign == nil || nc.ballot.term != reign.vote.Term {
+		s.mu.Unlock()
 		return nil
 	}
 	p := reign.vote
-	missing, ok := r.history.after(l.last)
-	limit := l.writeBytesMax(conn)
-	stuck := len(missing) > 0 && l.needsReloadFor(missing[0], limit)
-	if !ok || !l.ballot.intact || stuck {
-		entries := r.history.entries()
-		last := r.history.newest()
-		l.loading = true
-		l.updateStatus()
-		r.mu.Unlock()
-		return l.reload(ctx, conn, reign, p, entries, last)
+	missing, ok := s.history.after(nc.last)
+	limit := nc.writeBytesMax(conn)
+	stuck := len(missing) > 0 && nc.needsReloadFor(missing[0], limit)
+	if !ok || !nc.ballot.intact || stuck {
+		entries := s.history.entries()
+		last := s.history.newest()
+		nc.loading = true
+		nc.updateStatus()
+		s.mu.Unlock()
+		return nc.reload(ctx, conn, reign, p, entries, last)
 	}
 	if len(missing) == 0 {
-		r.mu.Unlock()
+		s.mu.Unlock()
 		return nil
 	}
 	first := missing[0]
-	last, entries := l.merger.merge(missing, bulk.Within(limit, PartMax))
-	r.mu.Unlock()
+	last, entries := nc.merger.merge(missing, bulk.Within(limit, PartMax))
+	s.mu.Unlock()
 
-	err := l.callWithTimeout(func() error { return conn.Write(ctx, p, l.last, last, entries) })
+	err := nc.callWithTimeout(func() error { return conn.Write(ctx, p, nc.last, last, entries) })
 	if err != nil {
-		l.oversized.noteFailure(first, l.writeBytesMax(conn))
+		nc.oversized.noteFailure(first, nc.writeBytesMax(conn))
 		return err
 	}
-	l.oversized.noteSuccess(first, limit)
-	l.acknowledge(reign, p, last)
+	nc.oversized.noteSuccess(first, limit)
+	nc.acknowledge(reign, p, last)
 	return nil
 }
 
 // writeBytesMax returns the node's present Record.WriteBytesMax.
-func (l *link) writeBytesMax(conn Conn) int {
+func (nc *nodeConn) writeBytesMax(conn Conn) int {
 	if limiter, ok := conn.(bulk.WriteLimiter); ok {
 		return limiter.WriteBytesMax()
 	}
-	// This needs no lock, because only the link's goroutine changes the record.
-	return l.record.WriteBytesMax
+	// This needs no lock, because only the nodeConn's goroutine changes the record.
+	return nc.record.WriteBytesMax
 }
 
 // reload replaces the node's state with entries, the whole state as of the batch last. If the node allows it, the parts
 // grow while it answers quickly.
-func (l *link) reload(ctx context.Context, conn Conn, reign *Reign, p Promise, entries []Entry, last Last) error {
-	r := l.r
+func (nc *nodeConn) reload(ctx context.Context, conn Conn, reign *Reign, p Promise, entries []Entry, last Last) error {
+	s := nc.s
 	for scale := 1; len(entries) > 0; {
-		part := nextPart(entries, scale, l.writeBytesMax(conn))
-		if err := l.putPart(ctx, conn, p, part); err != nil {
+		part := nextPart(entries, scale, nc.writeBytesMax(conn))
+		if err := nc.putPart(ctx, conn, p, part); err != nil {
 			return err
 		}
 		entries = entries[len(part):]
-		r.mu.Lock()
-		if l.record.Bulk {
-			scale = bulk.Next(scale, l.status.Latency)
+		s.mu.Lock()
+		if nc.record.Bulk {
+			scale = bulk.Next(scale, nc.status.Latency)
 		}
 		reign.progressAt = time.Now()
 		over := reign.ended
-		r.mu.Unlock()
+		s.mu.Unlock()
 		if over {
 			return errors.New("leadership ended before the node was in sync")
 		}
 	}
-	err := l.callWithTimeout(func() error { return conn.End(ctx, p, l.partsWritten, last) })
-	l.partsWritten = 0
+	err := nc.callWithTimeout(func() error { return conn.End(ctx, p, nc.partsWritten, last) })
+	nc.partsWritten = 0
 	if err != nil {
 		return err
 	}
-	l.oversized = oversizedWrites{}
-	r.mu.Lock()
-	l.loading = false
-	l.ballot.intact = true
-	l.record.Remembers = true
-	l.integrity.damage = nil
-	l.updateStatus()
-	r.mu.Unlock()
-	l.acknowledge(reign, p, last)
+	nc.oversized = oversizedWrites{}
+	s.mu.Lock()
+	nc.loading = false
+	nc.ballot.intact = true
+	nc.record.Remembers = true
+	nc.integrity.damage = nil
+	nc.updateStatus()
+	s.mu.Unlock()
+	nc.acknowledge(reign, p, last)
 	return nil
 }
 
 // acknowledge notes that the node has all batches up to last.
-func (l *link) acknowledge(reign *Reign, p Promise, last Last) {
-	l.r.mu.Lock()
-	defer l.r.mu.Unlock()
-	l.last = last
-	l.err = nil
-	if l.unwritable != nil {
-		l.unwritable = nil
-		l.updateStatus()
+func (nc *nodeConn) acknowledge(reign *Reign, p Promise, last Last) {
+	nc.s.mu.Lock()
+	defer nc.s.mu.Unlock()
+	nc.last = last
+	nc.err = nil
+	if nc.unwritable != nil {
+		nc.unwritable = nil
+		nc.updateStatus()
 	}
-	if l.r.reign != reign || reign.vote != p {
+	if nc.s.reign != reign || reign.vote != p {
 		return
 	}
-	joins := l.acknowledged == 0
-	l.acknowledged = last.Number
+	joins := nc.acknowledged == 0
+	nc.acknowledged = last.Number
 	if joins {
-		l.noteJoined()
+		nc.noteJoined()
 	}
-	if last.Number < l.r.history.newest().Number {
-		signal(l.wake)
+	if last.Number < nc.s.history.newest().Number {
+		signal(nc.wake)
 	}
 	reign.advanceCommit()
 	if reign.resigned {
-		signal(l.r.wake)
+		signal(nc.s.wake)
 	}
 }
 

@@ -36,82 +36,82 @@ type logHistory struct {
 }
 
 // describe returns the State and the Reason of the node's status. The caller must hold Replica.mu.
-func (l *link) describe() (state, reason string) {
+func (nc *nodeConn) describe() (state, reason string) {
 	switch {
-	case l.listedTwice:
+	case nc.listedTwice:
 		return NodeOut, "it is listed twice, under two names"
-	case l.unwritable != nil && (l.up || errors.Is(l.err, ErrUnwritable)):
-		return NodeDown, l.unwritable.Error()
-	case !l.up:
-		return NodeDown, describeError(l.err)
-	case l.loading:
+	case nc.unwritable != nil && (nc.up || errors.Is(nc.err, ErrUnwritable)):
+		return NodeDown, nc.unwritable.Error()
+	case !nc.up:
+		return NodeDown, describeError(nc.err)
+	case nc.loading:
 		return NodeLoading, "it lost its data or was too far behind"
-	case l.integrity.damage != nil:
-		return NodeOut, l.integrity.damage.Error()
-	case l.r.snapshot().MayBeForeign(l.snapshot()):
-		return NodeOut, "it is empty, so it may be the wrong store: waiting for " + l.record.Unheard +
+	case nc.integrity.damage != nil:
+		return NodeOut, nc.integrity.damage.Error()
+	case nc.s.snapshot().MayBeForeign(nc.snapshot()):
+		return NodeOut, "it is empty, so it may be the wrong store: waiting for " + nc.record.Unheard +
 			" to answer; take a host that is gone out of the list"
-	case !l.record.Remembers && l.record.Left:
+	case !nc.record.Remembers && nc.record.Left:
 		return NodeOut, "it is the old primary: its address has moved, and DNS still gives this server the old one"
-	case !l.record.Remembers && l.record.Last == Last{}:
+	case !nc.record.Remembers && nc.record.Last == Last{}:
 		return NodeOut, "it is empty"
-	case !l.record.Remembers && l.record.FailsOver:
+	case !nc.record.Remembers && nc.record.FailsOver:
 		return NodeOut, "it failed over, was moved or restarted, and may lack the last changes"
-	case !l.record.Remembers:
+	case !nc.record.Remembers:
 		return NodeOut, "it was restarted or failed over, or somebody deleted something, and may lack the last changes"
-	case l.r.reign != nil && l.ballot.term == 0 && l.failedToJoin:
-		return NodeOut, describeError(l.err)
-	case l.r.reign != nil && l.ballot.term == 0:
+	case nc.s.reign != nil && nc.ballot.term == 0 && nc.failedToJoin:
+		return NodeOut, describeError(nc.err)
+	case nc.s.reign != nil && nc.ballot.term == 0:
 		return NodeOut, "it answers, but has not joined the leader's term yet"
 	}
-	return NodeUp, l.record.Warning
+	return NodeUp, nc.record.Warning
 }
 
 // durabilityNote returns NodeStatus.NotDurable for a node with this record.
-func (l *link) durabilityNote(record Record) string {
-	if l.r.cfg.Durable {
+func (nc *nodeConn) durabilityNote(record Record) string {
+	if nc.s.cfg.Durable {
 		return record.NotDurableIfDeclared
 	}
 	return record.NotDurable
 }
 
 // updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Replica.mu.
-func (l *link) updateStatus() {
-	state, reason := l.describe()
-	if state != l.status.State {
-		l.status.Since = time.Now()
+func (nc *nodeConn) updateStatus() {
+	state, reason := nc.describe()
+	if state != nc.status.State {
+		nc.status.Since = time.Now()
 		// Until the node has been up, Ready returns what is wrong. A failed write has its own warning.
-		if l.logged.wasUp && l.unwritable == nil {
+		if nc.logged.wasUp && nc.unwritable == nil {
 			level := slog.LevelInfo
 			if state == NodeDown {
 				level = slog.LevelWarn
 			}
-			l.r.cfg.Log.Log(context.Background(), level, "node is "+state, "node", l.node.Name(), "reason", reason)
+			nc.s.cfg.Log.Log(context.Background(), level, "node is "+state, "node", nc.node.Name(), "reason", reason)
 		}
-		l.logged.wasUp = l.logged.wasUp || state == NodeUp
-		l.logged.downReason = reason
-	} else if state == NodeDown && l.logged.wasUp && l.unwritable == nil {
-		l.logNewReason(reason)
+		nc.logged.wasUp = nc.logged.wasUp || state == NodeUp
+		nc.logged.downReason = reason
+	} else if state == NodeDown && nc.logged.wasUp && nc.unwritable == nil {
+		nc.logNewReason(reason)
 	}
-	l.status.State = state
-	l.status.Reason = reason
-	l.status.NotDurable = l.durabilityNote(l.record)
-	l.status.Refused = state == NodeDown && errors.Is(l.err, ErrRefused)
-	signal(l.r.wake)
+	nc.status.State = state
+	nc.status.Reason = reason
+	nc.status.NotDurable = nc.durabilityNote(nc.record)
+	nc.status.Refused = state == NodeDown && errors.Is(nc.err, ErrRefused)
+	signal(nc.s.wake)
 }
 
 // logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
 // later attempt shows what to correct, such as a password. The caller must hold Replica.mu.
-func (l *link) logNewReason(reason string) {
-	if time.Since(l.logged.reasonsSince) >= warnEvery {
-		l.logged.reasons = 0
-		l.logged.reasonsSince = time.Now()
+func (nc *nodeConn) logNewReason(reason string) {
+	if time.Since(nc.logged.reasonsSince) >= warnEvery {
+		nc.logged.reasons = 0
+		nc.logged.reasonsSince = time.Now()
 	}
-	hasLasted := time.Since(l.status.Since) >= stillDownAfter
-	if hasLasted && reason != l.logged.downReason && l.logged.reasons < reasonsMax {
-		l.r.cfg.Log.Warn("node is still down", "node", l.node.Name(), "reason", reason)
-		l.logged.downReason = reason
-		l.logged.reasons++
+	hasLasted := time.Since(nc.status.Since) >= stillDownAfter
+	if hasLasted && reason != nc.logged.downReason && nc.logged.reasons < reasonsMax {
+		nc.s.cfg.Log.Warn("node is still down", "node", nc.node.Name(), "reason", reason)
+		nc.logged.downReason = reason
+		nc.logged.reasons++
 	}
 }
 
@@ -134,9 +134,9 @@ func describeError(err error) string {
 
 // warningFor returns the record's warning, and adds a warning if another node is on the same server. The caller must
 // hold Replica.mu.
-func (l *link) warningFor(record Record) string {
-	for _, other := range l.r.links {
-		if other != l && other.up && record.Server != "" && other.record.Server == record.Server {
+func (nc *nodeConn) warningFor(record Record) string {
+	for _, other := range nc.s.nodeConns {
+		if other != nc && other.up && record.Server != "" && other.record.Server == record.Server {
 			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"
 			return strings.TrimPrefix(warning, "; ")
 		}
@@ -144,32 +144,32 @@ func (l *link) warningFor(record Record) string {
 	return record.Warning
 }
 
-// logWarnings logs what is wrong with a node that works. record is about to replace l.record. The caller must hold
+// logWarnings logs what is wrong with a node that works. record is about to replace nc.record. The caller must hold
 // Replica.mu.
-func (l *link) logWarnings(record Record) {
-	r := l.r
+func (nc *nodeConn) logWarnings(record Record) {
+	s := nc.s
 	if record.Warning == "" {
-		l.logged.warning = ""
-	} else if record.Warning != l.logged.warning && time.Since(l.logged.warnedAt) >= warnEvery {
-		r.cfg.Log.Warn("node needs attention", "node", l.node.Name(), "reason", record.Warning)
-		l.logged.warning = record.Warning
-		l.logged.warnedAt = time.Now()
+		nc.logged.warning = ""
+	} else if record.Warning != nc.logged.warning && time.Since(nc.logged.warnedAt) >= warnEvery {
+		s.cfg.Log.Warn("node needs attention", "node", nc.node.Name(), "reason", record.Warning)
+		nc.logged.warning = record.Warning
+		nc.logged.warnedAt = time.Now()
 	}
-	if note := l.durabilityNote(record); note != "" && note != l.durabilityNote(l.record) {
+	if note := nc.durabilityNote(record); note != "" && note != nc.durabilityNote(nc.record) {
 		level := slog.LevelInfo // Many nodes are not durable on purpose.
-		if r.cfg.Durable {
+		if s.cfg.Durable {
 			level = slog.LevelWarn
 		}
-		r.cfg.Log.Log(context.Background(), level, "node may lose data in a restart", "node", l.node.Name(), "reason", note)
+		s.cfg.Log.Log(context.Background(), level, "node may lose data in a restart", "node", nc.node.Name(), "reason", note)
 	}
-	firstPoll := l.record.Time.IsZero()
-	volatile := !record.Durable && !record.Alone && !record.FailsOver && !r.cfg.Durable
-	if firstPoll && len(r.links) == 1 && volatile {
-		r.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
+	firstPoll := nc.record.Time.IsZero()
+	volatile := !record.Durable && !record.Alone && !record.FailsOver && !s.cfg.Durable
+	if firstPoll && len(s.nodeConns) == 1 && volatile {
+		s.cfg.Log.Warn("the only node may lose data in a restart or a failover. If a server stops at about that time, "+
 			"grants pause for the longest TTL in use. If all servers stop and no data is left, permitd starts empty "+
 			"and without a pause, so permits may be held twice. To avoid both, use three nodes, "+
 			"or one that has no replica, appendonly yes and appendfsync always. "+
 			"Switch appendonly on with CONFIG SET first, or Redis restarts empty: see /docs/redis#switching-appendonly-on",
-			"node", l.node.Name())
+			"node", nc.node.Name())
 	}
 }

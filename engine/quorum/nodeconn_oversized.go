@@ -5,13 +5,13 @@ package quorum
 // it gets the node past that batch.
 //
 // But a reload doubles the node's data, and the node commits nothing meanwhile. So this file reserves it for a batch
-// that is oversized, which means that it exceeds the size limit that the link has learned.
+// that is oversized, which means that it exceeds the size limit that the nodeConn has learned.
 
 // oversizedTries is how many writes of an oversized batch must fail before a reload. One failure proves nothing,
 // because a brief stall of the node also lowers the limit.
 const oversizedTries = 2
 
-// oversizedWrites counts a link's failed writes of oversized batches. The count outlasts a reign, because another
+// oversizedWrites counts a nodeConn's failed writes of oversized batches. The count outlasts a reign, because another
 // replica often takes over during such a write, and each new leader may make the same changes again.
 type oversizedWrites struct {
 	failures int
@@ -19,7 +19,7 @@ type oversizedWrites struct {
 	last Last
 }
 
-// noteFailure counts a failed write that began with b. limit is the link's limit in bytes after that failure.
+// noteFailure counts a failed write that began with b. limit is the nodeConn's limit in bytes after that failure.
 func (o *oversizedWrites) noteFailure(b batch, limit int) {
 	if b.isOversized(limit) {
 		o.failures++
@@ -37,16 +37,16 @@ func (o *oversizedWrites) noteSuccess(b batch, limit int) {
 // needsReloadFor reports whether a reload must replace the write of next, which is the first batch that the node lacks.
 // It forgets the failures if their batch has arrived after all, or the limit has ended. The caller must hold
 // Replica.mu.
-func (l *link) needsReloadFor(next batch, limit int) bool {
-	if l.oversized.failures == 0 {
+func (nc *nodeConn) needsReloadFor(next batch, limit int) bool {
+	if nc.oversized.failures == 0 {
 		return false
 	}
-	_, inHistory := l.r.history.after(l.oversized.last)
-	hasArrived := inHistory && l.last.Number >= l.oversized.last.Number
+	_, inHistory := nc.s.history.after(nc.oversized.last)
+	hasArrived := inHistory && nc.last.Number >= nc.oversized.last.Number
 	if hasArrived || limit == 0 { // rule: separate stalls do not add up to a reload
-		l.oversized = oversizedWrites{}
+		nc.oversized = oversizedWrites{}
 	}
-	return l.oversized.failures >= oversizedTries && next.isOversized(limit)
+	return nc.oversized.failures >= oversizedTries && next.isOversized(limit)
 }
 
 // isOversized reports whether the batch exceeds limit, in bytes, even without its largest entry. A reload cannot split
