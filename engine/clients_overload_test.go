@@ -90,7 +90,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 // A client floods a server whose leader is silent. An acquire counts as just over 2,000 bytes, so fewer than 50 fit
 // into MaxBytes, and each adds a cancel. 40 renewals fill inflightAllowance. The renewal of another lease must still be
 // admitted, from the reserve that an allowance has beyond its limit.
-func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
+func TestAServerQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
 		flooded := requestLease(e, mutexRequest("a", noWait), notRenewed).awaitGrant(t)
@@ -120,7 +120,7 @@ func TestAReplicaQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 
 // Nobody reads the pipe. The sender hangs in its first list of answers, the next lists fill its queue up to
 // unsentAnswersMax, and one more must close the connection.
-func TestAReplicaThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
+func TestAServerThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 	testenv.VirtualTime(t, func(*testing.T) {
 		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
 		s, answers := newSender(p), make([]answer, 1000)

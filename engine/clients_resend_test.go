@@ -138,7 +138,7 @@ func TestAFollowerWithoutALeaderStopsResending(t *testing.T) {
 // The stored followers tell the next leader whose waiters to expect. A follower that is slow to reconnect must stay
 // among them, but only until this leader has given up on it.
 func TestAMissingFollowerStaysStoredWhileTheLeaderWaitsForItsCommands(t *testing.T) {
-	withThreeReplicas(t, func(t *testing.T, w *world, leader, b, c *replica) {
+	withThreeServers(t, func(t *testing.T, w *world, leader, b, c *server) {
 		time.Sleep(time.Second)
 		w.freeze(c)
 		leader.Close()

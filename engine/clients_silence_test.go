@@ -110,7 +110,7 @@ func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
 		time.Sleep(8 * time.Second)
 
 		if e.Leaderless() {
-			t.Error("the replica has given up 8s after its connection ended, want it to wait for 10s")
+			t.Error("the server has given up 8s after its connection ended, want it to wait for 10s")
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestRequestsEndAtOnceWhenTheClusterHasMovedAway(t *testing.T) {
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		testenv.NoError(t, quorum.Move(t.Context(), quorum.MoveConfig{From: nodes[:1], To: nodes[1:]}))
 
-		for _, when := range []string{"before the replica has noticed", "afterwards"} {
+		for _, when := range []string{"before the server has noticed", "afterwards"} {
 			began := time.Now()
 			_, err := e.Release(t.Context(), "db", lease.Secret, 0)
 			if took := time.Since(began); !errors.Is(err, ErrNoLeader) || took > time.Second {

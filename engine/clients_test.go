@@ -134,7 +134,7 @@ func TestUntoldTakesBackAWaitAndALeaseThatIsNoLongerRenewed(t *testing.T) {
 
 // An operator breaks a lease while its follower is disconnected. The next regular renewal is 20 minutes away, or never
 // comes. So the follower must renew within the 10 s of renewAllWithin after it reconnects, and tell the holder.
-func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
+func TestAHolderHearsOfABreakThatItsServerMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
@@ -151,7 +151,7 @@ func TestAHolderHearsOfABreakThatItsReplicaMissed(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.mu.Lock()
-			n.replicas["a"] = a
+			n.servers["a"] = a
 			n.mu.Unlock()
 			time.Sleep(15 * time.Second)
 			select {

@@ -19,14 +19,14 @@ import (
 
 // network connects the servers of a test.
 type network struct {
-	mu       sync.Mutex
-	replicas map[string]*Engine
-	open     map[*pipe][2]string // open has the names of the two servers of each connection.
-	muted    sync.Map            // muted has true for the names of servers whose messages are held up.
+	mu      sync.Mutex
+	servers map[string]*Engine
+	open    map[*pipe][2]string // open has the names of the two servers of each connection.
+	muted   sync.Map            // muted has true for the names of servers whose messages are held up.
 }
 
 func newNetwork() *network {
-	return &network{replicas: map[string]*Engine{}, open: map[*pipe][2]string{}}
+	return &network{servers: map[string]*Engine{}, open: map[*pipe][2]string{}}
 }
 
 // pipe is one end of a connection in memory.
@@ -80,7 +80,7 @@ func (n *network) dial(from string) Dial {
 		}
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		e := n.replicas[to]
+		e := n.servers[to]
 		if e == nil {
 			return nil, syscall.ECONNREFUSED
 		}
@@ -127,7 +127,7 @@ func (n *network) awaitUnmuted(from, to string, done <-chan struct{}) bool {
 func (n *network) cut(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	delete(n.replicas, name)
+	delete(n.servers, name)
 	for p, ends := range n.open {
 		if ends[0] == name || ends[1] == name {
 			_ = p.Close()
@@ -143,7 +143,7 @@ func (n *network) start(t *testing.T, name string, nodes []Node, cfg Config) *En
 	e := open(t, cfg)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.replicas[name] = e
+	n.servers[name] = e
 	return e
 }
 
@@ -157,14 +157,14 @@ func newMemoryNodes(n int) []Node {
 }
 
 // The leader a stops while b has a holder and a waiter. b must take over, and pass the permit on to its waiter.
-func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
+func TestClientsOfOtherServersNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})
 		if leader, _ := b.Leader(); leader.Announce != "a" {
-			t.Fatalf("%+v leads, want replica a", leader)
+			t.Fatalf("%+v leads, want server a", leader)
 		}
 		holder := requestLease(b, mutexRequest("db", noWait), autoRenewed)
 		lease := holder.awaitGrant(t)
@@ -172,7 +172,7 @@ func TestClientsOfOtherReplicasNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) 
 		second := requestLease(a, mutexRequest("db", time.Hour), autoRenewed)
 		time.Sleep(time.Second)
 		n.mu.Lock()
-		delete(n.replicas, "a")
+		delete(n.servers, "a")
 		n.mu.Unlock()
 		second.Cancel()
 		a.Close()
@@ -210,7 +210,7 @@ func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
 }
 
 // After a change of leader, all acquires are resent at once. A single message would be larger than the leader accepts.
-func TestWhatIsQueuedForAReplicaIsCutIntoMessages(t *testing.T) {
+func TestWhatIsQueuedForAServerIsCutIntoMessages(t *testing.T) {
 	p := &pipe{out: make(chan []byte, 11), done: make(chan struct{}), close: &sync.Once{}}
 	s := newSender(p)
 	defer s.close()

@@ -19,7 +19,7 @@ import (
 
 // newOneNodeWorld starts a leader and a follower on one node. The semaphore "api" has a quota of 10 calls a month, and
 // "long" has a lease of 20 minutes. So a pause after a loss of data lasts 20 minutes.
-func newOneNodeWorld(t *testing.T) (w *world, leader, follower *replica, lease Lease) {
+func newOneNodeWorld(t *testing.T) (w *world, leader, follower *server, lease Lease) {
 	w = newWorld(t, 1)
 	w.nodes = w.nodes[:1]
 	leader, follower = w.start("leader"), w.start("follower")
@@ -30,7 +30,7 @@ func newOneNodeWorld(t *testing.T) (w *world, leader, follower *replica, lease L
 	return w, leader, follower, mustAcquire(t, follower, "long", 20*time.Minute)
 }
 
-func mustAcquire(t *testing.T, r *replica, name string, ttl time.Duration) Lease {
+func mustAcquire(t *testing.T, r *server, name string, ttl time.Duration) Lease {
 	t.Helper()
 	request := mutexRequest(name, noWait)
 	request.TTL = ttl
@@ -48,9 +48,9 @@ func (w *world) failOverToEmptyNode() {
 }
 
 // expectPause checks the pause, to the minute, and that the quota was emptied if and only if there is one.
-func expectPause(t *testing.T, want time.Duration, replicas ...*replica) {
+func expectPause(t *testing.T, want time.Duration, servers ...*server) {
 	t.Helper()
-	for _, r := range replicas {
+	for _, r := range servers {
 		if got := r.RecoveryPause().Round(time.Minute); got != want {
 			t.Errorf("%s pauses for %v, want %v", r.name, got, want)
 		}
@@ -86,7 +86,7 @@ func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, leader, follower, _ := newOneNodeWorld(t)
 		w.failOverToEmptyNode()
-		running := []*replica{follower, leader}
+		running := []*server{follower, leader}
 		for i, old := range running {
 			old.Close()
 			running[i] = w.start(fmt.Sprint("restarted", i))
@@ -99,12 +99,12 @@ func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
 // it was stopping, and the leader could still commit a batch after that.
 func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 	for name, test := range map[string]struct {
-		before func(w *world, leader, follower *replica)
+		before func(w *world, leader, follower *server)
 		pause  time.Duration
 	}{
-		"it stops":   {func(*world, *replica, *replica) {}, 0},
-		"it crashes": {func(w *world, _, follower *replica) { w.freeze(follower) }, 20 * time.Minute},
-		"it stops while the node is away": {func(_ *world, leader, follower *replica) {
+		"it stops":   {func(*world, *server, *server) {}, 0},
+		"it crashes": {func(w *world, _, follower *server) { w.freeze(follower) }, 20 * time.Minute},
+		"it stops while the node is away": {func(_ *world, leader, follower *server) {
 			leader.setNodeFault(quorumtest.Silence)
 			follower.setNodeFault(quorumtest.Silence)
 		}, 20 * time.Minute},
@@ -184,7 +184,7 @@ func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack
 			t.Errorf("a second caller got %+v, want a refusal", event)
 		}
 
-		for _, r := range []*replica{fresh, leader} {
+		for _, r := range []*server{fresh, leader} {
 			_, _ = r.Resume(t.Context()) // Only the leader can.
 		}
 		w.heal(follower)
@@ -206,7 +206,7 @@ func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T
 				mustAcquire(t, stranger, "forgotten", time.Hour)
 				w.freeze(stranger)
 				w.failOverToEmptyNode()
-				running := []*replica{follower, leader}
+				running := []*server{follower, leader}
 				for _, r := range running {
 					w.heal(r)
 				}

@@ -11,22 +11,22 @@ import (
 
 // The leader a still reaches the nodes, but no server can dial it. In the second case, nobody can dial b either.
 // Within 15 s a reachable server must lead, and it must still lead in the same term a minute later.
-func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
+func TestAServerThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
-			replicas := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
-			lease := requestLease(replicas[0], mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
+			servers := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
+			lease := requestLease(servers[0], mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 			for _, name := range unreachable {
 				n.cut(name)
 			}
 			time.Sleep(15 * time.Second)
-			first, _ := replicas[2].Leader()
+			first, _ := servers[2].Leader()
 			for range 2 {
-				for i, e := range replicas {
+				for i, e := range servers {
 					leader, _ := e.Leader()
 					if _, err := e.Renew(t.Context(), "db", lease.Secret, 0); err != nil || leader.Term != first.Term {
-						t.Errorf("without %v, replica %d: the renewal got %v and %+v leads, "+
+						t.Errorf("without %v, server %d: the renewal got %v and %+v leads, "+
 							"want no error and still %+v",
 							unreachable, i, err, leader, first)
 					}
@@ -39,7 +39,7 @@ func TestAReplicaThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 
 // Nobody reaches the leader a, and a reaches only the nodes. It keeps renewing a lease whose holder it has lost, which
 // is no sign of a caller. Whatever the callers of b do, b must lead from 16 s on.
-func TestTheReplicaThatCallersReachEndsUpLeading(t *testing.T) {
+func TestTheServerThatCallersReachEndsUpLeading(t *testing.T) {
 	for name, call := range map[string]func(*testing.T, *Engine, Lease){
 		"they acquire": func(_ *testing.T, e *Engine, _ Lease) {
 			requestLease(e, mutexRequest("db", noWait), notRenewed)
@@ -100,7 +100,7 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		behind := requestLease(b, heavy, notRenewed)
 		time.Sleep(5 * time.Second)
 		if a.RecoveryPause() < 59*time.Minute || b.RecoveryPause() < 59*time.Minute {
-			t.Fatalf("the pause is %v, and %v on the other replica, want at least 59m on both",
+			t.Fatalf("the pause is %v, and %v on the other server, want at least 59m on both",
 				a.RecoveryPause(), b.RecoveryPause())
 		}
 		if skipped, err := a.Resume(t.Context()); err != nil || skipped < 59*time.Minute {
@@ -109,7 +109,7 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 		waiter.awaitGrant(t)
 		time.Sleep(2 * time.Second)
 		if b.RecoveryPause() != 0 {
-			t.Errorf("the other replica still reports a pause of %v, want none", b.RecoveryPause())
+			t.Errorf("the other server still reports a pause of %v, want none", b.RecoveryPause())
 		}
 		var last Event
 		for len(behind.events) > 0 {
@@ -129,7 +129,7 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 	for _, between := range []time.Duration{10 * time.Second, 10 * time.Minute} {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			w := newWorld(t, 1)
-			killAndEmptyNodes := func(leader *replica) {
+			killAndEmptyNodes := func(leader *server) {
 				time.Sleep(time.Second) // The other servers poll the nodes meanwhile.
 				w.kill(leader)
 				for _, node := range w.nodes {
@@ -186,7 +186,7 @@ func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *
 }
 
 // start opens a server until the end of the test, and gives it the time to lead or to follow.
-func (w *world) start(name string) *replica {
+func (w *world) start(name string) *server {
 	r := w.open(name)
 	w.t.Cleanup(r.Close)
 	time.Sleep(5 * time.Second)

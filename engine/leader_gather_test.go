@@ -9,7 +9,7 @@ import (
 // While a new leader gathers the waiters of the last one, it holds back tries, which are acquires without a wait. A
 // client cancels its try in that time. If the leader applied the try afterwards, nobody would release its permit.
 func TestATryThatIsCancelledWhileTheLeaderGathersIsNotMade(t *testing.T) {
-	withThreeReplicas(t, func(t *testing.T, w *world, leader, b, c *replica) {
+	withThreeServers(t, func(t *testing.T, w *world, leader, b, c *server) {
 		// db must have had a queue, because only such semaphores are held back.
 		for _, earlier := range []client{
 			requestLease(b.Engine, mutexRequest("db", time.Hour), autoRenewed),

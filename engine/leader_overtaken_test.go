@@ -84,7 +84,7 @@ func TestTheLastOfSeveralTakeoversInOneRoundHoldsTheLease(t *testing.T) {
 }
 
 // A follower dies while the policy of its request runs. Nobody would release that request's permit.
-func TestARequestWhoseReplicaLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) {
+func TestARequestWhoseServerLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
 			time.Sleep(time.Second)
@@ -123,7 +123,7 @@ func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 
 // A revoked lease is no longer renewed, and is broken while its server hears nothing. Its permit is free from then
 // on, so the server must ask about the lease when it reconnects.
-func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsReplicaMissed(t *testing.T) {
+func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsServerMissed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", noWait)

@@ -73,10 +73,10 @@ func TestSimulationOfBusyRates(t *testing.T) {
 		w := newWorld(t, seed)
 		w.latency = func() time.Duration { return w.random(20 * time.Millisecond) }
 		for i := range 3 {
-			w.replicas = append(w.replicas, w.open(fmt.Sprintf("r%d", i+1)))
+			w.servers = append(w.servers, w.open(fmt.Sprintf("r%d", i+1)))
 		}
 		time.Sleep(5 * time.Second)
-		for _, r := range w.replicas {
+		for _, r := range w.servers {
 			if leaderOf(r.Engine) != nil {
 				defineBusyRates(t, r.Engine)
 			}
@@ -86,8 +86,8 @@ func TestSimulationOfBusyRates(t *testing.T) {
 			// Each fault has a rate of its own. The prepaid tokens that a failover wastes would hide a later excess.
 			callers.Go(func() { prepaidCalls.Add(w.consumeAndAudit(fmt.Sprint("rate/", n))) })
 			time.Sleep(w.random(time.Second))
-			leader := slices.IndexFunc(w.replicas, func(r *replica) bool { return leaderOf(r.Engine) != nil })
-			w.failReplica(max(0, leader), n, &closing)
+			leader := slices.IndexFunc(w.servers, func(r *server) bool { return leaderOf(r.Engine) != nil })
+			w.failServer(max(0, leader), n, &closing)
 			time.Sleep(time.Second + w.random(3*time.Second))
 			if n%2 == 1 {
 				w.healAll()
@@ -107,7 +107,7 @@ func TestSimulationOfBusyRates(t *testing.T) {
 func (w *world) consumeAndAudit(name string) int64 {
 	call := func(cost int64, granted func(*Lease)) {
 		done := make(chan struct{})
-		w.anyReplica().Ask(consumeRequest(name, cost), "", notRenewed, func(e Event) {
+		w.anyServer().Ask(consumeRequest(name, cost), "", notRenewed, func(e Event) {
 			if e.Granted != nil {
 				granted(e.Granted)
 			}

@@ -86,7 +86,7 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 				}
 				synctest.Wait()
 				if k.bystanderNotified.Load() && !test.mayBroadcast {
-					t.Error("another replica was notified, want only the keeper")
+					t.Error("another server was notified, want only the keeper")
 				}
 				if renewers := leaderOf(k.leader).renewers; len(renewers) > 0 {
 					t.Errorf("the leader still remembers %d keepers, want none", len(renewers))

@@ -20,7 +20,7 @@ func connectServer(e *Engine, name string) {
 
 // A follower reconnects, and an acquire from its old connection arrives late. The follower may have cancelled it over
 // the new connection, so nobody would release the permit.
-func TestTheOldConnectionOfAReplicaIsCutAndItsCommandsAreIgnored(t *testing.T) {
+func TestTheOldConnectionOfAServerIsCutAndItsCommandsAreIgnored(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
@@ -73,7 +73,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 }
 
 // Somebody authenticates as a server with a leaked secret, just before that secret is replaced.
-func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
+func TestAServerThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		e := open(t, Config{})
 		before, _ := e.Leader()
@@ -88,7 +88,7 @@ func TestAReplicaThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 
 // A user's requests pass a follower and the leader, and only one of the two is short of memory. That server "freezes"
 // the user, who may then take no more memory.
-func TestEitherReplicaWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
+func TestEitherServerWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(1)
 		cfg := Config{Now: newTestClock(), MaxBytes: 1 << 20}

@@ -24,7 +24,7 @@ func workerRequest(wait time.Duration) Acquire {
 
 // withOldLease runs a test in a pause of 20 minutes. A snapshot has brought back a lease of worker-1 that was released,
 // and has forgotten who got its permit next.
-func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follower *replica, old Lease)) {
+func withOldLease(t *testing.T, test func(t *testing.T, w *world, leader, follower *server, old Lease)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		w, first, follower, _ := newOneNodeWorld(t)
 		old := requestLease(first.Engine, workerRequest(noWait), notRenewed).awaitGrant(t)
@@ -66,8 +66,8 @@ func (c client) expectWaiting(t *testing.T) {
 }
 
 func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
-	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
-		for _, r := range []*replica{leader, follower} {
+	withOldLease(t, func(t *testing.T, _ *world, leader, follower *server, _ Lease) {
+		for _, r := range []*server{leader, follower} {
 			for _, wait := range []time.Duration{0, time.Millisecond, 30 * time.Second} {
 				e, took := requestLease(r.Engine, workerRequest(wait), notRenewed).awaitOutcome()
 				if e.Refused == nil || e.Refused.Obstacle.Cause != semaphore.CauseRecovering {
@@ -83,22 +83,22 @@ func TestInAPauseARepeatedAcquireIsRefusedAfterItsWholeWait(t *testing.T) {
 
 // A renewal or an attach shows that the old lease is still in use by its holder, and so is not outdated.
 func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
-	for name, makeSafe := range map[string]func(leader *replica, old Lease) error{
-		"the pause ends": func(leader *replica, _ Lease) error {
+	for name, makeSafe := range map[string]func(leader *server, old Lease) error{
+		"the pause ends": func(leader *server, _ Lease) error {
 			_, err := leader.Resume(context.Background())
 			return err
 		},
-		"the holder renews": func(leader *replica, old Lease) error {
+		"the holder renews": func(leader *server, old Lease) error {
 			_, err := leader.Renew(context.Background(), "db", old.Secret, 0)
 			return err
 		},
-		"the holder attaches": func(leader *replica, old Lease) error {
+		"the holder attaches": func(leader *server, old Lease) error {
 			leader.AttachCall("db", old.Secret, false, Call{}, func(Event) {})
 			return nil
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, old Lease) {
+			withOldLease(t, func(t *testing.T, _ *world, leader, follower *server, old Lease) {
 				again := requestLease(follower.Engine, workerRequest(time.Hour), autoRenewed)
 				again.expectWaiting(t)
 				if err := makeSafe(leader, old); err != nil {
@@ -115,7 +115,7 @@ func TestInAPauseARepeatedAcquireGetsTheLeaseOnceThatIsSafe(t *testing.T) {
 }
 
 func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testing.T) {
-	withOldLease(t, func(t *testing.T, w *world, leader, follower *replica, old Lease) {
+	withOldLease(t, func(t *testing.T, w *world, leader, follower *server, old Lease) {
 		again := requestLease(follower.Engine, workerRequest(time.Hour), notRenewed)
 		again.expectWaiting(t)
 		leader.Close() // The wait outlasts a change of leader too.
@@ -129,7 +129,7 @@ func TestInAPauseARepeatedAcquireBecomesANewRequestWhenTheLeaseExpires(t *testin
 }
 
 func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
-	withOldLease(t, func(t *testing.T, _ *world, leader, follower *replica, _ Lease) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, follower *server, _ Lease) {
 		earlier := requestLease(follower.Engine, workerRequest(time.Hour), notRenewed)
 		earlier.expectWaiting(t)
 		later := requestLease(leader.Engine, workerRequest(time.Hour), notRenewed)
@@ -145,7 +145,7 @@ func TestOfTwoAcquiresThatRepeatAKeyInAPauseTheLaterOneWins(t *testing.T) {
 // A repeated acquire is withdrawn between two of the leader's retries. Then the real holder attaches the lease. If the
 // leader still retried the acquire, that would take the lease away from the holder.
 func TestAnAcquireThatIsGivenUpInAPauseDoesNotMoveTheLeaseAfterwards(t *testing.T) {
-	withOldLease(t, func(t *testing.T, _ *world, leader, _ *replica, old Lease) {
+	withOldLease(t, func(t *testing.T, _ *world, leader, _ *server, old Lease) {
 		again := requestLease(leader.Engine, workerRequest(time.Hour), notRenewed)
 		again.expectWaiting(t)
 		time.Sleep(withheldRetry / 2)

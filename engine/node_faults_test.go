@@ -309,7 +309,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
-		replicas := []*Engine{n.start(t, "a", nodes, Config{Now: now}), n.start(t, "b", nodes, Config{Now: now})}
+		servers := []*Engine{n.start(t, "a", nodes, Config{Now: now}), n.start(t, "b", nodes, Config{Now: now})}
 		var clients sync.WaitGroup
 		for i := range 10 {
 			clients.Go(func() {
@@ -317,7 +317,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 					a := mutexRequest("db", time.Hour)
 					a.TTL = Never
 					autoRenew := rand.IntN(2) == 0
-					c := requestLease(replicas[i%2], a, autoRenew)
+					c := requestLease(servers[i%2], a, autoRenew)
 					for range rand.IntN(3) { // The client reads up to two events before it cancels.
 						if event := <-c.events; event.Granted != nil {
 							break
@@ -329,7 +329,7 @@ func TestCancellingAtTheInstantOfTheGrantLosesNoPermit(t *testing.T) {
 		}
 		clients.Wait()
 		time.Sleep(time.Second)
-		assertFree(t, replicas[0], "db")
+		assertFree(t, servers[0], "db")
 	})
 }
 
@@ -368,7 +368,7 @@ func TestNamesUsedOnceLeaveOnlyACappedHistoryOnTheNodes(t *testing.T) {
 
 // The server that renews many leases goes away, and all holders attach their leases to another server at once. Each
 // must keep its ID and fence, and be renewed from then on.
-func TestAllLeasesOutliveTheDeathOfTheirReplica(t *testing.T) {
+func TestAllLeasesOutliveTheDeathOfTheirServer(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()

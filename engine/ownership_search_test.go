@@ -33,7 +33,7 @@ func TestModelOfOwnership(t *testing.T) {
 
 // search visits all states of a case, and returns the shortest path that breaks an invariant, or nil. The real code
 // cannot be copied, so search reaches each state by replaying its path.
-func search(c modelCase, signer *quorum.Replica) (states int, violatingPath []uint8) {
+func search(c modelCase, signer *quorum.Server) (states int, violatingPath []uint8) {
 	seed := maphash.MakeSeed()
 	seen := map[uint64]bool{}
 	type queued struct {

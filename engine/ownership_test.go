@@ -88,7 +88,7 @@ func (c modelCase) String() string {
 }
 
 // replay takes the steps of a path, each of which is an index into the result of model.steps.
-func (c modelCase) replay(signer *quorum.Replica, path []uint8, history *strings.Builder) *model {
+func (c modelCase) replay(signer *quorum.Server, path []uint8, history *strings.Builder) *model {
 	m := newModel(c, signer, history)
 	for _, i := range path {
 		m.take(m.steps()[i])
@@ -97,7 +97,7 @@ func (c modelCase) replay(signer *quorum.Replica, path []uint8, history *strings
 }
 
 // describeViolation returns the invariant that a path breaks, and the history that leads there.
-func (c modelCase) describeViolation(signer *quorum.Replica, path []uint8) string {
+func (c modelCase) describeViolation(signer *quorum.Server, path []uint8) string {
 	var history strings.Builder
 	m := c.replay(signer, path, &history)
 	return fmt.Sprintf("broken invariant: %s, with %v%s", m.violation, c, &history)

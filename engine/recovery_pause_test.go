@@ -13,7 +13,7 @@ import (
 
 // newRebootWorld starts a server on one node that has saved a snapshot. The semaphore "quota" has 10 calls a month, and
 // "rate" has 1,000 a second. Neither has a limit.
-func newRebootWorld(t *testing.T) (*world, *replica) {
+func newRebootWorld(t *testing.T) (*world, *server) {
 	w := newWorld(t, 1)
 	w.nodes = w.nodes[:1]
 	w.nodes[0].Save() // From its first save on, the node is like a default Redis.
@@ -31,13 +31,13 @@ func newRebootWorld(t *testing.T) (*world, *replica) {
 }
 
 // consumeOne asks for one call without a wait.
-func consumeOne(r *replica, name string) client {
+func consumeOne(r *server, name string) client {
 	return requestLease(r.Engine, Acquire{Wants: []Want{{Semaphore: name, Permits: 1}}, Consume: true}, notRenewed)
 }
 
 // rebootWithSlowSave stops the server and the node cleanly, and starts both again. The node does not finish the save
 // that the new server asks for until mayFinish is set.
-func rebootWithSlowSave(t *testing.T) (w *world, second *replica, mayFinish *atomic.Bool) {
+func rebootWithSlowSave(t *testing.T) (w *world, second *server, mayFinish *atomic.Bool) {
 	w, first := newRebootWorld(t)
 	consumeOne(first, "quota").awaitGrant(t)
 	first.Close()
@@ -51,7 +51,7 @@ func rebootWithSlowSave(t *testing.T) (w *world, second *replica, mayFinish *ato
 		}
 		return deliver()
 	})
-	return w, &replica{Engine: open(t, Config{Nodes: []Node{wire}, Now: w.now})}, mayFinish
+	return w, &server{Engine: open(t, Config{Nodes: []Node{wire}, Now: w.now})}, mayFinish
 }
 
 func TestACallWithoutAWaitIsKeptBackForAQuickSave(t *testing.T) {
@@ -112,7 +112,7 @@ func TestAfterAPowerCutOnlyLimitsPauseForTheDefaultTTL(t *testing.T) {
 		time.Sleep(2 * time.Second)
 
 		consumeOne(follower, "rate").awaitGrant(t)
-		for _, r := range []*replica{leader, follower} {
+		for _, r := range []*server{leader, follower} {
 			if got := r.Recovery(); got.Pause == 0 || got.LimitsOnly != got.Pause {
 				t.Errorf("%s shows the recovery %+v, want a pause that holds back only limits", r.name, got)
 			}

@@ -39,7 +39,7 @@ func TestPollersAndWaitersAreServedInTheOrderOfTheirArrival(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			w := newWorld(t, 1)
 			leader := w.start("a")
-			others := []*replica{w.start("b"), w.start("c")}
+			others := []*server{w.start("b"), w.start("c")}
 			holder := requestLease(others[0].Engine, mutexRequest("db", noWait), autoRenewed)
 			holder.awaitGrant(t)
 			var served, want []int

@@ -65,7 +65,7 @@ func TestOnlyAGenuinePlaceOfThePresentSecretGetsAhead(t *testing.T) {
 
 // A server starts while its node is down, so its secret is still empty. Anybody can sign with the empty secret. But
 // the server must not call a signature invalid either, because a holder would then give up a good lease.
-func TestAReplicaWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
+func TestAServerWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		wire.Set(quorumtest.Silence)

@@ -47,16 +47,16 @@ type world struct {
 	// delayAcquires is the Config.DelayAcquires of new servers.
 	delayAcquires func() <-chan struct{}
 
-	mu       sync.Mutex // mu guards the fields below.
-	rand     *rand.Rand
-	replicas []*replica
-	trusted  map[string]trustedLease // trusted has the leases that clients rely on, by lease ID.
-	fences   map[int64]string        // fences has the ID of the lease that got each fence.
-	grants   int
+	mu      sync.Mutex // mu guards the fields below.
+	rand    *rand.Rand
+	servers []*server
+	trusted map[string]trustedLease // trusted has the leases that clients rely on, by lease ID.
+	fences  map[int64]string        // fences has the ID of the lease that got each fence.
+	grants  int
 }
 
-// replica is one server. Its wires are its connections to the nodes, into which a test injects faults.
-type replica struct {
+// server is one permitd server. Its wires are its connections to the nodes, into which a test injects faults.
+type server struct {
 	*Engine
 	name  string
 	wires []*quorumtest.Wire
@@ -82,7 +82,7 @@ func newWorld(t *testing.T, seed uint64) *world {
 func simulate(t *testing.T, seed uint64) {
 	w := newWorld(t, seed)
 	for i := range 3 {
-		w.replicas = append(w.replicas, w.open(fmt.Sprintf("r%d", i+1)))
+		w.servers = append(w.servers, w.open(fmt.Sprintf("r%d", i+1)))
 	}
 	ctx, stop := context.WithTimeout(t.Context(), simFaultPeriod+20*time.Second)
 	defer stop()
@@ -108,14 +108,14 @@ func simulate(t *testing.T, seed uint64) {
 }
 
 func (w *world) close(closing *sync.WaitGroup) {
-	for _, r := range w.replicas {
+	for _, r := range w.servers {
 		closing.Go(r.Close)
 	}
 	closing.Wait()
 }
 
-func (w *world) open(name string) *replica {
-	r := &replica{name: name}
+func (w *world) open(name string) *server {
+	r := &server{name: name}
 	nodes := make([]Node, len(w.nodes))
 	for i, node := range w.nodes {
 		r.wires = append(r.wires, quorumtest.NewWire(node))
@@ -131,7 +131,7 @@ func (w *world) open(name string) *replica {
 	}
 	w.network.mu.Lock()
 	defer w.network.mu.Unlock()
-	w.network.replicas[name] = r.Engine
+	w.network.servers[name] = r.Engine
 	return r
 }
 
@@ -145,7 +145,7 @@ func (w *world) random(most time.Duration) time.Duration {
 func (w *world) pick(n int) int { return int(w.random(time.Duration(n))) }
 
 // injectFault does one random thing. Of 14 chances, 5 harm a node or a connection to it, 4 heal a server, and 5 harm a
-// server. n and closing are for failReplica.
+// server. n and closing are for failServer.
 func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	node := w.nodes[w.pick(3)]
 	i := w.pick(3)
@@ -161,26 +161,26 @@ func (w *world) injectFault(n int, closing *sync.WaitGroup) {
 	case 3:
 		node.DeleteKey(semaphoreKey(1 + w.pick(simSemaphores)))
 	case 4: // A server loses its connection to one node.
-		w.replicas[i].wires[w.pick(3)].Set(quorumtest.Silence)
+		w.servers[i].wires[w.pick(3)].Set(quorumtest.Silence)
 	case 5, 6, 7, 8:
-		w.heal(w.replicas[i])
+		w.heal(w.servers[i])
 	default:
-		w.failReplica(i, n, closing)
+		w.failServer(i, n, closing)
 	}
 }
 
-// failReplica makes server i fail in a random way. n numbers the fault, and makes the name of a replacement unique. A
+// failServer makes server i fail in a random way. n numbers the fault, and makes the name of a replacement unique. A
 // replaced server shuts down in the background, in the group closing.
-func (w *world) failReplica(i, n int, closing *sync.WaitGroup) {
+func (w *world) failServer(i, n int, closing *sync.WaitGroup) {
 	switch w.pick(5) {
 	case 0:
-		w.freeze(w.replicas[i])
+		w.freeze(w.servers[i])
 	case 1: // The server is cut off from the other servers.
-		w.network.mute(w.replicas[i].name, true)
+		w.network.mute(w.servers[i].name, true)
 	case 2: // The server is cut off from all nodes.
-		w.replicas[i].setNodeFault(quorumtest.Silence)
+		w.servers[i].setNodeFault(quorumtest.Silence)
 	case 3, 4: // The server is stopped or killed, and a new one takes its place.
-		old := w.replicas[i]
+		old := w.servers[i]
 		if w.pick(2) == 0 {
 			old.Close()
 		}
@@ -188,12 +188,12 @@ func (w *world) failReplica(i, n int, closing *sync.WaitGroup) {
 		closing.Go(old.Close)
 		fresh := w.open(fmt.Sprintf("r%d-%d", i+1, n))
 		w.mu.Lock()
-		w.replicas[i] = fresh
+		w.servers[i] = fresh
 		w.mu.Unlock()
 	}
 }
 
-func (r *replica) setNodeFault(fault quorumtest.Fault) {
+func (r *server) setNodeFault(fault quorumtest.Fault) {
 	for _, wire := range r.wires {
 		wire.Set(fault)
 	}
@@ -207,18 +207,18 @@ func slowBy(latency time.Duration) quorumtest.Fault {
 }
 
 // kill makes a server look dead: it reaches no node, its connections break, and dials to it are refused.
-func (w *world) kill(r *replica) {
+func (w *world) kill(r *server) {
 	r.setNodeFault(quorumtest.Silence)
 	w.network.cut(r.name)
 }
 
 // freeze makes a server look suspended: its connections stay open, but nothing passes until heal.
-func (w *world) freeze(r *replica) {
+func (w *world) freeze(r *server) {
 	r.setNodeFault(quorumtest.Silence)
 	w.network.mute(r.name, true)
 }
 
-func (w *world) heal(r *replica) {
+func (w *world) heal(r *server) {
 	r.setNodeFault(nil)
 	if w.latency != nil {
 		for _, wire := range r.wires {
@@ -229,7 +229,7 @@ func (w *world) heal(r *replica) {
 }
 
 func (w *world) healAll() {
-	for _, r := range w.replicas {
+	for _, r := range w.servers {
 		w.heal(r)
 	}
 }
@@ -253,15 +253,15 @@ func (w *world) runClient(ctx context.Context) {
 		}
 		endLostCall := func() {}
 		if w.pick(3) == 0 { // The answer to a first call is lost, and its server notices that late.
-			endLostCall = w.anyReplica().Ask(a, "", autoRenew, func(Event) {}).Untold
+			endLostCall = w.anyServer().Ask(a, "", autoRenew, func(Event) {}).Untold
 			time.Sleep(w.random(time.Second))
 		}
-		e := w.anyReplica()
+		e := w.anyServer()
 		r, lease := w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
 		// A poller asks again at any server. Now and then it is too late, or never comes back.
 		for a.Stay > 0 && lease == nil && ctx.Err() == nil && w.pick(10) > 0 {
 			time.Sleep(w.random(a.Stay + a.Stay/10))
-			e = w.anyReplica()
+			e = w.anyServer()
 			r, lease = w.awaitLease(func(onEvent func(Event)) *Request { return e.Ask(a, "", autoRenew, onEvent) })
 		}
 		time.Sleep(w.random(2 * time.Second))
@@ -273,7 +273,7 @@ func (w *world) runClient(ctx context.Context) {
 		case 0: // The client's connection breaks, and it attaches the lease over a new one.
 			r.Abandon()
 			r, _ = w.awaitLease(func(onEvent func(Event)) *Request {
-				return w.anyReplica().AttachCall("", lease.Secret, false, Call{}, onEvent)
+				return w.anyServer().AttachCall("", lease.Secret, false, Call{}, onEvent)
 			})
 			autoRenew = true
 		case 1:
@@ -291,10 +291,10 @@ func (w *world) runClient(ctx context.Context) {
 	}
 }
 
-func (w *world) anyReplica() *Engine {
+func (w *world) anyServer() *Engine {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.replicas[w.rand.IntN(len(w.replicas))].Engine
+	return w.servers[w.rand.IntN(len(w.servers))].Engine
 }
 
 // awaitLease makes a request and waits for its lease, which is nil if the request is refused or fails.
@@ -355,7 +355,7 @@ func (w *world) stopTrusting(id string) {
 // checkAllReleased checks that no permit is held and nobody waits, a while after the last client has left.
 func (w *world) checkAllReleased() {
 	time.Sleep(semaphore.PlaceKept + 10*time.Second)
-	for _, r := range w.replicas {
+	for _, r := range w.servers {
 		list, _, err := r.Semaphores(w.t.Context(), "", "", 100)
 		if err == nil {
 			for _, s := range list {

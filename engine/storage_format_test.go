@@ -193,7 +193,7 @@ func (n *network) startUnready(t *testing.T, name string, node Node) *Engine {
 	t.Cleanup(e.Close)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.replicas[name] = e
+	n.servers[name] = e
 	return e
 }
 

@@ -71,7 +71,7 @@ func (c *conn) loadIfPromised(ctx context.Context, tx *bolt.Tx, p quorum.Promise
 	case err != nil:
 		return r, err
 	case r.Promised != p || r.Run != c.node.runID:
-		return r, fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.Replica)
+		return r, fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.ServerID)
 	}
 	return r, nil
 }
@@ -120,7 +120,7 @@ func (c *conn) Promise(
 		case r.Cluster != "" && r.Cluster != cluster.Name && r.Cluster != cluster.Formerly:
 			return fmt.Errorf("%w: %s", quorum.ErrOtherCluster, r.Cluster)
 		case p.Term <= r.Promised.Term:
-			return fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.Replica)
+			return fmt.Errorf("%w: term %d, replica %s", quorum.ErrRefused, r.Promised.Term, r.Promised.ServerID)
 		case r.Parts > 0:
 			err = clearBucket(tx, r.reloadBucket())
 		}

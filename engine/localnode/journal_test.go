@@ -70,7 +70,7 @@ func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int
 // wantRecovered opens the store in dir as the next leader would, and checks that it has the given number of batches.
 func wantRecovered(t *testing.T, dir string, batches int) {
 	t.Helper()
-	n, p := open(t, dir), quorum.Promise{Term: 2, Replica: "next"}
+	n, p := open(t, dir), quorum.Promise{Term: 2, ServerID: "next"}
 	conn, _ := n.Connect(t.Context())
 	_, err := conn.Promise(t.Context(), p, clusterOfOne)
 	testenv.NoError(t, err)

@@ -50,7 +50,7 @@ func initEmpty(ctx context.Context, n *localnode.Node) (quorum.Conn, quorum.Prom
 	if err != nil {
 		return nil, quorum.Promise{}, err
 	}
-	p := quorum.Promise{Term: 1, Replica: "me"}
+	p := quorum.Promise{Term: 1, ServerID: "me"}
 	if _, err := conn.Promise(ctx, p, clusterOfOne); err != nil {
 		return conn, p, err
 	}
@@ -150,7 +150,7 @@ func TestWhatWasAcknowledgedSurvivesAKill(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := quorum.Promise{Term: 2, Replica: "next"}
+	p := quorum.Promise{Term: 2, ServerID: "next"}
 	record, err := conn.Promise(t.Context(), p, clusterOfOne)
 	if err != nil || acknowledged < 100 || record.Last.Number < int64(acknowledged) {
 		t.Errorf("%d batches were acknowledged; after the kill: %+v, %v; want at least 100, and none lost",

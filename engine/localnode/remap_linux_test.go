@@ -93,7 +93,7 @@ func TestAfterAFailedRemapTheFileIsNotTakenFromAnotherProcessNorAfterClose(t *te
 }
 
 // A leader writes 2 MiB, which is too large for the journal and forces a remap. The server must recover by itself.
-func TestAReplicaCommitsTheBatchWhoseRemapFailed(t *testing.T) {
+func TestAServerCommitsTheBatchWhoseRemapFailed(t *testing.T) {
 	t.Parallel()
 	n := open(t, t.TempDir())
 	var reign atomic.Pointer[quorum.Reign]

@@ -7,14 +7,14 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// BenchmarkWrite measures what the replica adds to the time of a write. The nodes are in memory, and take almost none.
+// BenchmarkWrite measures what the server adds to the time of a write. The nodes are in memory, and take almost none.
 func BenchmarkWrite(b *testing.B) {
 	for name, inFlight := range map[string]int{"alone": 1, "1000 in flight": 1000} {
 		b.Run(name, func(b *testing.B) {
 			reigns := make(chan *quorum.Reign, 1)
 			r, err := quorum.Open(quorum.Config{
 				Nodes: []quorum.Node{quorum.NewMemory("a"), quorum.NewMemory("b"), quorum.NewMemory("c")},
-				Hasty: true, // The first election does not wait for other replicas.
+				Hasty: true, // The first election does not wait for other servers.
 				Lead:  func(reign *quorum.Reign) { reigns <- reign },
 			})
 			if err != nil {

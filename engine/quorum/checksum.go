@@ -16,7 +16,7 @@ import (
 // not part of history.state.
 const keyChecksum = "checksum"
 
-// integrity is what a nodeConn knows of damage to its node's state. Replica.mu guards it.
+// integrity is what a nodeConn knows of damage to its node's state. Server.mu guards it.
 type integrity struct {
 	damage    error     // damage is what was found wrong with the state, or nil.
 	damagedAt Last      // damagedAt is the batch that the damaged state ended with.
@@ -119,7 +119,7 @@ func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
 }
 
 // markIfDamaged marks the record of a damaged node as having lost data, until somebody has written to the node. The
-// caller must hold Replica.mu.
+// caller must hold Server.mu.
 func (nc *nodeConn) markIfDamaged(record Record) Record {
 	if record.Last != nc.integrity.damagedAt {
 		nc.integrity.damage = nil
@@ -137,7 +137,7 @@ func (nc *nodeConn) markIfDamaged(record Record) Record {
 }
 
 // allDamagedError returns the error for a cold start that has found no state, or nil if none of the nodes is damaged.
-// The caller must hold Replica.mu.
+// The caller must hold Server.mu.
 func allDamagedError(nodeConns []*nodeConn) error {
 	var names []string
 	var damage error

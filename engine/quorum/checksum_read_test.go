@@ -9,7 +9,7 @@ import (
 // would reveal the missing key, so readState must heed the node's own answer that it has lost data.
 func TestAStateWithoutAChecksumIsNotReadFromANodeThatHasJustLostAKey(t *testing.T) {
 	t.Parallel()
-	ctx, node, vote := t.Context(), NewMemory("node"), Promise{Term: 1, Replica: "a"}
+	ctx, node, vote := t.Context(), NewMemory("node"), Promise{Term: 1, ServerID: "a"}
 	conn, err := node.Connect(ctx)
 	if err != nil {
 		t.Fatal(err)

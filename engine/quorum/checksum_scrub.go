@@ -56,8 +56,8 @@ func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
 	return err
 }
 
-// canScrub reports whether the node takes this replica's writes, and a quorum does so without it. The caller must hold
-// Replica.mu.
+// canScrub reports whether the node takes this server's writes, and a quorum does so without it. The caller must hold
+// Server.mu.
 func (nc *nodeConn) canScrub() bool {
 	reign := nc.s.reign
 	takesWrites := func(o *nodeConn) bool {

@@ -1,6 +1,6 @@
 // Package quorum is for those who change permitd's replication, or add a kind of node. It keeps a state on several
-// nodes, so that the state outlives the loss of fewer than half of them. Each server has a [Replica], and one of them
-// leads and writes.
+// nodes, so that the state outlives the loss of fewer than half of them. Of the [Server] values that use the same
+// nodes, one leads and writes.
 //
 // Elections and replication follow Raft; recovery does not, because the nodes are passive and may lose their data.
 // engine/SAFETY.md specifies the protocol, and argues why it is safe. Comments here use its terms, and cite its rules
@@ -9,7 +9,7 @@
 //
 // # Files
 //
-// quorum.go has Replica. The prefix of most other files is their topic, and a test stands beside its source:
+// quorum.go has Server. The prefix of most other files is their topic, and a test stands beside its source:
 //
 //	node      what a node must do, and the simplest such node
 //	reign     how the leader makes and commits batches, and keeps the latest ones
@@ -32,6 +32,6 @@
 // # Adding a kind of node
 //
 // Implement [Node], and pass it to nodetest.Run, which has the tests that every kind of node passes. If several
-// replicas share the node, its [Conn] must also be a [Reporter], or a pause after a loss of data can be too short.
+// servers share the node, its [Conn] must also be a [Reporter], or a pause after a loss of data can be too short.
 // Package servecmd makes the nodes from the flags, for serve, move and restore.
 package quorum

@@ -7,25 +7,25 @@ import (
 	"time"
 )
 
-// A candidate that is busy must not be taken for dead, and a leader that no replica can connect to must be replaced.
-// Replicas see each other only through the nodes, so they leave two signals there: a candidate's heartbeat, and a
+// A candidate that is busy must not be taken for dead, and a leader that no server can connect to must be replaced.
+// Servers see each other only through the nodes, so they leave two signals there: a candidate's heartbeat, and a
 // leader's mark that nobody is connected to it. Both only decide when an election starts, never who may write.
 //
 // Say nobody reaches the leader A from 0 s on, and A reaches nothing but the nodes. B replaces, or "challenges", A at
 // 7 s. A cannot know that the fault is its own, and challenges B at 11 s. Callers reach only B, which earns B a second
-// challenge at 14 s. No replica gets a third, so two replicas that both have callers stop changing places.
+// challenge at 14 s. No server gets a third, so two servers that both have callers stop changing places.
 
 const (
-	// soloMark begins KeyLeader while no other replica is connected to the leader. The term follows it, so a release
+	// soloMark begins KeyLeader while no other server is connected to the leader. The term follows it, so a release
 	// that does not know the mark reads "+7" as the number 7.
 	soloMark = "+"
 
-	// stableAfter is how long a leader must be without the mark before a replica may replace an unreachable leader
+	// stableAfter is how long a leader must be without the mark before a server may replace an unreachable leader
 	// again.
 	stableAfter = 10 * time.Second
 )
 
-// candidateHeartbeat shows the other replicas that this one is alive while it reads the state or waits for known
+// candidateHeartbeat shows the other servers that this one is alive while it reads the state or waits for known
 // servers, which they would take for silence. It writes an empty part of a reload (Conn.Put), which raises Record.Parts
 // and leaves the state alone.
 func (nc *nodeConn) candidateHeartbeat(ctx context.Context, conn Conn) error {
@@ -47,8 +47,8 @@ func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Promise, part []En
 	return err
 }
 
-// SetSolo stores on the nodes whether no other replica is connected to this one. After some seconds of that, another
-// replica takes over. A reign that never calls SetSolo is never replaced for this reason.
+// SetSolo stores on the nodes whether no other server is connected to this one. After some seconds of that, another
+// server takes over. A reign that never calls SetSolo is never replaced for this reason.
 func (reign *Reign) SetSolo(solo bool) {
 	reign.s.mu.Lock()
 	defer reign.s.mu.Unlock()
@@ -58,7 +58,7 @@ func (reign *Reign) SetSolo(solo bool) {
 	}
 }
 
-// leaderEntry returns the entry KeyLeader for this reign. The caller must hold Replica.mu.
+// leaderEntry returns the entry KeyLeader for this reign. The caller must hold Server.mu.
 func (reign *Reign) leaderEntry() Entry {
 	value := fmt.Sprint(reign.firstTerm, " ", reign.s.cfg.ID, " ", reign.s.secret, " ", reign.announce)
 	if reign.solo {
@@ -68,8 +68,8 @@ func (reign *Reign) leaderEntry() Entry {
 }
 
 // watchLeader notes for how long a node has had the same KeyLeader. Once a leader has had followers for stableAfter,
-// this replica may challenge an unreachable leader again. record is about to replace nc.record. The caller must hold
-// Replica.mu.
+// this server may challenge an unreachable leader again. record is about to replace nc.record. The caller must hold
+// Server.mu.
 func (nc *nodeConn) watchLeader(record Record) {
 	if record.Leader != nc.record.Leader || nc.status.State == NodeDown {
 		nc.leaderSince = nc.polledAt
@@ -80,22 +80,22 @@ func (nc *nodeConn) watchLeader(record Record) {
 	}
 }
 
-// NoteCaller records that a caller has just reached this replica. Of two replicas that cannot reach each other, one
+// NoteCaller records that a caller has just reached this server. Of two servers that cannot reach each other, one
 // that callers reach ends up leading. It never blocks.
-func (s *Replica) NoteCaller() {
+func (s *Server) NoteCaller() {
 	if !s.hasCaller.Load() { // A store for each request would make the cores contend for its cache line.
 		s.hasCaller.Store(true)
 	}
 }
 
-// mayChallenge reports whether this replica may replace a living leader that no replica reaches. The caller must hold
-// Replica.mu.
-func (s *Replica) mayChallenge() bool {
+// mayChallenge reports whether this server may replace a living leader that no server reaches. The caller must hold
+// Server.mu.
+func (s *Server) mayChallenge() bool {
 	allowed := 1
-	if s.hasCaller.Load() { // rule: a replica that callers reach gets a second challenge
+	if s.hasCaller.Load() { // rule: a server that callers reach gets a second challenge
 		allowed = 2
 	}
-	if s.challenges >= allowed { // rule: the challenges of a replica are limited, until a leader is reached
+	if s.challenges >= allowed { // rule: the challenges of a server are limited, until a leader is reached
 		return false
 	}
 	return s.cfg.Announce != ""

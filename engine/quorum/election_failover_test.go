@@ -14,7 +14,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests are about how soon a leader is replaced. cluster.start starts a replica with one wire to each node, on
+// These tests are about how soon a leader is replaced. cluster.start starts a server with one wire to each node, on
 // which a test can set a fault. Silence on all wires stands for a crash, whereas Close hands the leadership over. Among
 // the calls on a wire, "promise" asks for a vote, and "put" sends a part of a reload, which is a whole state.
 
@@ -35,7 +35,7 @@ func latency(rtt, perPage time.Duration) quorumtest.Fault {
 	}
 }
 
-// withLatency puts the latency on a replica's calls to all nodes.
+// withLatency puts the latency on a server's calls to all nodes.
 func withLatency(rtt, perPage time.Duration) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
 		for _, node := range cfg.Nodes {
@@ -44,7 +44,7 @@ func withLatency(rtt, perPage time.Duration) func(*quorum.Config) {
 	}
 }
 
-// sendReignsTo sends the reigns of several replicas to one channel.
+// sendReignsTo sends the reigns of several servers to one channel.
 func sendReignsTo(reigns chan *quorum.Reign) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
 		cfg.Lead = func(reign *quorum.Reign) {
@@ -63,7 +63,7 @@ func fillerEntries(n int) (entries []quorum.Entry) {
 }
 
 // cutOffNodeByNode silences a leader's wires between its writes, so that each node has one batch more than the last.
-func (r *replica) cutOffNodeByNode(reign *quorum.Reign) {
+func (r *server) cutOffNodeByNode(reign *quorum.Reign) {
 	for _, wire := range r.wires {
 		reign.Write(nil, nil)
 		synctest.Wait()
@@ -124,8 +124,8 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 	}
 }
 
-// SetSolo(true) tells the nodes that no follower is connected to the leader. Another replica then takes over within
-// 5 s. Each replica tries that only once, or replicas that cannot reach each other would take turns for ever.
+// SetSolo(true) tells the nodes that no follower is connected to the leader. Another server then takes over within
+// 5 s. Each server tries that only once, or servers that cannot reach each other would take turns for ever.
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
@@ -142,12 +142,12 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 				t.Fatal("a leader that is reached was replaced")
 			}
 
-			// Each of the two replicas takes over once from a leader that nobody reaches.
+			// Each of the two servers takes over once from a leader that nobody reaches.
 			for range 2 {
 				reign.SetSolo(true)
 				time.Sleep(5 * time.Second)
 				if len(reigns) != 1 {
-					t.Fatalf("%d replicas took over, want 1", len(reigns))
+					t.Fatalf("%d servers took over, want 1", len(reigns))
 				}
 				reign = <-reigns
 				if reign.Why() != "unreachable" {
@@ -158,15 +158,15 @@ func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 			reign.SetSolo(true)
 			time.Sleep(time.Minute)
 			if len(reigns) > 0 {
-				t.Fatal("replicas that do not reach each other go on taking turns")
+				t.Fatal("servers that do not reach each other go on taking turns")
 			}
 		}
 	})
 }
 
-// No replica reaches the other, so each leader sets the mark. a leads first. Only callers that still arrive count,
+// No server reaches the other, so each leader sets the mark. a leads first. Only callers that still arrive count,
 // since a may have had callers until it was cut off.
-func TestAReplicaThatCallersReachGetsOneMoreChallenge(t *testing.T) {
+func TestAServerThatCallersReachGetsOneMoreChallenge(t *testing.T) {
 	for _, test := range []struct{ callersReach, wantLeaders string }{
 		{callersReach: "", wantLeaders: "aba"},
 		{callersReach: "a", wantLeaders: "aba"},
@@ -176,23 +176,23 @@ func TestAReplicaThatCallersReachGetsOneMoreChallenge(t *testing.T) {
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newCluster(t, 3)
 			leaders := make(chan string, 100)
-			replicas := map[rune]*replica{}
+			servers := map[rune]*server{}
 			for _, name := range "ab" {
-				replicas[name] = c.start(string(name), func(cfg *quorum.Config) {
+				servers[name] = c.start(string(name), func(cfg *quorum.Config) {
 					cfg.Lead = func(reign *quorum.Reign) {
 						leaders <- string(name)
 						reign.SetSolo(true)
 						<-reign.Done()
 					}
 				})
-				defer replicas[name].Close()
-				replicas[name].NoteCaller()
+				defer servers[name].Close()
+				servers[name].NoteCaller()
 				time.Sleep(2 * time.Second)
 			}
 
 			for range 60 {
 				for _, name := range test.callersReach {
-					replicas[name].NoteCaller()
+					servers[name].NoteCaller()
 				}
 				time.Sleep(time.Second)
 			}
@@ -245,7 +245,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 		reigns := make(chan *quorum.Reign, 100)
 		old := c.start("old")
 		old.awaitReign(t)
-		for i := range 3 { // Each replica is nearest to another node, and so gets one vote.
+		for i := range 3 { // Each server is nearest to another node, and so gets one vote.
 			r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
 			defer r.Close()
 			for n, wire := range r.wires {
@@ -268,7 +268,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 	})
 }
 
-// Several replicas lead in turn and are cut off, and then the nodes lose everything. Each replica takes its own state
+// Several servers lead in turn and are cut off, and then the nodes lose everything. Each server takes its own state
 // for the newest. A reload of 6,000 entries takes seconds here, so none would finish if the others kept campaigning.
 func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 	const ms = time.Millisecond
@@ -295,7 +295,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 					}
 					return latency(test.rtt, 0)(ctx, op, deliver)
 				}
-				var former []*replica
+				var former []*server
 				for i := range test.leaders {
 					r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
 					defer r.Close()
@@ -365,7 +365,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 
 // beginHandover stops a leader, and returns while its successor has the votes and reads the state. The follower
 // late has not polled since, so its next poll shows both the resignation and the new vote.
-func (c *cluster) beginHandover() (successor, late *replica) {
+func (c *cluster) beginHandover() (successor, late *server) {
 	old := c.start("old")
 	old.awaitReign(c.t)
 	successor = c.start("successor", withLatency(time.Millisecond, time.Second))
@@ -396,15 +396,15 @@ func TestAFollowerThatSeesAResignationLateLeavesTheSuccessorAlone(t *testing.T) 
 	})
 }
 
-// The successor dies before it leads. Its votes delay a follower by at most one election timeout, and a new replica not
+// The successor dies before it leads. Its votes delay a follower by at most one election timeout, and a new server not
 // at all.
 func TestASuccessorThatDiesInAHandoverIsReplaced(t *testing.T) {
 	for name, test := range map[string]struct {
 		restarts bool
 		within   time.Duration
 	}{
-		"by a follower":    {within: 3 * time.Second},
-		"by a new replica": {restarts: true, within: 300 * time.Millisecond},
+		"by a follower":   {within: 3 * time.Second},
+		"by a new server": {restarts: true, within: 300 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.VirtualTime(t, func(t *testing.T) {

@@ -23,36 +23,36 @@ const (
 )
 
 // Hurry polls the nodes often for a second. Call it when the connection to the leader has ended.
-func (s *Replica) Hurry() {
+func (s *Server) Hurry() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.startFastPolls()
 }
 
-// startFastPolls is Hurry with Replica.mu held.
-func (s *Replica) startFastPolls() {
+// startFastPolls is Hurry with Server.mu held.
+func (s *Server) startFastPolls() {
 	s.fastPollsSince = time.Now()
 	for _, nc := range s.nodeConns {
 		nc.pollSoon()
 	}
 }
 
-// pollSoon schedules an extra poll if a change of leader is likely, unless the node has voted for this replica. The
+// pollSoon schedules an extra poll if a change of leader is likely, unless the node has voted for this server. The
 // poll comes at least four round trips after the last one, so that the connection stays mostly free for an election.
-// The caller must hold Replica.mu.
+// The caller must hold Server.mu.
 func (nc *nodeConn) pollSoon() {
 	silence := time.Since(nc.changedAt)
 	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
 	likely := time.Since(nc.s.fastPollsSince) < fastPollFor || nearTimeout
 	pause := max(fastPollEvery, 4*nc.status.Latency)
-	if likely && pause < pollEvery && nc.record.Promised.Replica != nc.s.cfg.ID {
+	if likely && pause < pollEvery && nc.record.Promised.ServerID != nc.s.cfg.ID {
 		nc.extraPoll.Reset(pause - time.Since(nc.polledAt))
 	}
 }
 
 // Suspect records that the leader's port refuses connections, within a second after a connection to it has ended.
 // Unless the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
-func (s *Replica) Suspect(leader Leader) {
+func (s *Server) Suspect(leader Leader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.suspect = leader.ID
@@ -77,8 +77,8 @@ func (reign *Reign) Reassure() {
 	}
 }
 
-// Stalled reports that a quorum of the nodes answers and has shown no new batch for a second: no replica has a leader.
-func (s *Replica) Stalled() bool {
+// Stalled reports that a quorum of the nodes answers and has shown no new batch for a second: no server has a leader.
+func (s *Server) Stalled() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	showsStall := func(nc *nodeConn) bool { return nc.up && nc.polledAt.Sub(s.progressAt) > stalledAfter }

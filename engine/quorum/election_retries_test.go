@@ -10,11 +10,11 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests show a replica one record after another, and check each rule of election_slow.go and election_failover.go
+// These tests show a server one record after another, and check each rule of election_slow.go and election_failover.go
 // alone. Whole clusters, whose timeouts are random, are in election_sick_test.go and election_failover_test.go.
 
-// openSelf returns the replica "self" on these nodes. It holds an election only when a test calls Elect.
-func openSelf(t *testing.T, nodes ...Node) *Replica {
+// openSelf returns the server "self" on these nodes. It holds an election only when a test calls Elect.
+func openSelf(t *testing.T, nodes ...Node) *Server {
 	r, err := OpenByHand(Config{
 		ID: "self", Announce: "http://self", Nodes: nodes, Lead: func(reign *Reign) { <-reign.Done() },
 		Now: func() time.Duration { return time.Duration(time.Now().UnixNano()) },
@@ -26,9 +26,9 @@ func openSelf(t *testing.T, nodes ...Node) *Replica {
 
 func threeNodes() []Node { return []Node{NewMemory("a"), NewMemory("b"), NewMemory("c")} }
 
-// stoppedFollower returns a replica on three nodes that polls none of them. It has seen the replica "old" write the
+// stoppedFollower returns a server on three nodes that polls none of them. It has seen the server "old" write the
 // batches 1 and 2 in term 5.
-func stoppedFollower(t *testing.T) *Replica {
+func stoppedFollower(t *testing.T) *Server {
 	r := openSelf(t, threeNodes()...)
 	r.Close()
 	show(r.nodeConns, voteFor("old", 5), batchOf(5, 1), batchOf(5, 2))
@@ -38,8 +38,8 @@ func stoppedFollower(t *testing.T) *Replica {
 // nodeChange is what happens to a node between two polls.
 type nodeChange func(*Record)
 
-func voteFor(replica string, term int64) nodeChange {
-	return func(r *Record) { r.Promised = Promise{Term: term, Replica: replica} }
+func voteFor(server string, term int64) nodeChange {
+	return func(r *Record) { r.Promised = Promise{Term: term, ServerID: server} }
 }
 
 func batchOf(term, number int64) nodeChange {
@@ -111,7 +111,7 @@ func TestWhichChangesRestartTheElectionTimeout(t *testing.T) {
 		{"a heartbeat of that candidate", changes{b6, b7, c8, onePart}, true},
 		{"the retry of that candidate", changes{b6, b7, c8, voteFor("c", 9)}, false},
 		{"the first candidate after the second", changes{b6, b7, c8, voteFor("b", 9)}, true},
-		{"this replica's own retry", changes{voteFor("self", 6), voteFor("self", 7)}, true},
+		{"this server's own retry", changes{voteFor("self", 6), voteFor("self", 7)}, true},
 
 		{"a retry that is polled after 500 ms", changes{b6, polledAfter(500*ms, b7)}, false},
 		{"a retry that is polled later", changes{b6, polledAfter(501*ms, b7)}, true},
@@ -135,7 +135,7 @@ func TestWhichChangesRestartTheElectionTimeout(t *testing.T) {
 }
 
 // A failed term lengthens the election timeout, and a new candidate makes the others poll often.
-func TestAnotherReplicasRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
+func TestAnotherServersRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		r := stoppedFollower(t)
 		type result struct {
@@ -146,13 +146,13 @@ func TestAnotherReplicasRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
 			vote Promise
 			want result
 		}{
-			{Promise{Term: 6, Replica: "b"}, result{1, true}},
-			{Promise{Term: 7, Replica: "b"}, result{1, false}},
-			{Promise{Term: 8, Replica: "c"}, result{2, true}},
-			{Promise{Term: 9, Replica: "self"}, result{3, true}},
-			{Promise{Term: 10, Replica: "self"}, result{4, true}},
+			{Promise{Term: 6, ServerID: "b"}, result{1, true}},
+			{Promise{Term: 7, ServerID: "b"}, result{1, false}},
+			{Promise{Term: 8, ServerID: "c"}, result{2, true}},
+			{Promise{Term: 9, ServerID: "self"}, result{3, true}},
+			{Promise{Term: 10, ServerID: "self"}, result{4, true}},
 		} {
-			show(r.nodeConns, voteFor(step.vote.Replica, step.vote.Term))
+			show(r.nodeConns, voteFor(step.vote.ServerID, step.vote.Term))
 
 			if got := (result{r.snapshot().FailedTerms, time.Since(r.fastPollsSince) == 0}); got != step.want {
 				t.Errorf("after the vote %+v: got %+v, want %+v", step.vote, got, step.want)
@@ -161,7 +161,7 @@ func TestAnotherReplicasRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
 	})
 }
 
-// The replica b has the votes of term 6 on all nodes, and those of term 7 on some.
+// The server b has the votes of term 6 on all nodes, and those of term 7 on some.
 func TestACandidateSkipsFiveTermsIfAQuorumShowsARetry(t *testing.T) {
 	for name, test := range map[string]struct {
 		retried, down     int
@@ -222,7 +222,7 @@ func TestASlowNodeIsAskedOnlyIfItIsNeededAndIsForgivenByACommit(t *testing.T) {
 	})
 }
 
-func TestAReplicaHasOneChallengeAndASecondIfCallersReachIt(t *testing.T) {
+func TestAServerHasOneChallengeAndASecondIfCallersReachIt(t *testing.T) {
 	type rights struct{ mayChallenge, isSecond bool }
 	for _, test := range []struct {
 		challenges int

@@ -55,7 +55,7 @@ func hangAt(kind string) quorumtest.Fault {
 // addFollower starts a healthy server at a random moment, and gives it the time to see the leader.
 func (c *slowCluster) addFollower(name string) *slowServer {
 	time.Sleep(rand.N(time.Second))
-	s := c.startServer(name, unlimited)
+	s := c.startWithBandwidth(name, unlimited)
 	time.Sleep(2*time.Second + rand.N(time.Second))
 	return s
 }
@@ -97,7 +97,7 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.first.setFault(quorumtest.Silence)
 			time.Sleep(3 * time.Second)
-			c.startServer("healthy", unlimited)
+			c.startWithBandwidth("healthy", unlimited)
 		}
 	}
 	for _, test := range []struct {

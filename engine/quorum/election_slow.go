@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Votes are small and a state is large, so a replica on a bad link can win every election and finish none. If each of
-// its votes restarted the election timeout of the others, nobody would replace it. So a replica has one term to get
+// Votes are small and a state is large, so a server on a bad link can win every election and finish none. If each of
+// its votes restarted the election timeout of the others, nobody would replace it. So a server has one term to get
 // going, and its retries count as silence.
 //
 // Say A's connections are reset at each write. A gets the votes in term 8 at 0 s, in term 9 at 0.3 s, and so on. Only
@@ -18,18 +18,18 @@ import (
 // and who is asked first, never who may write.
 
 const (
-	// retryTermsMax is how many terms a replica that retries may have begun since the last poll.
+	// retryTermsMax is how many terms a server that retries may have begun since the last poll.
 	retryTermsMax = 5
 	// pollGapMax is the longest time between two polls that can show a retry. A healthy leader may take a new term each
 	// second, and with longer gaps several polls in a row could miss its second batch.
 	pollGapMax = 500 * time.Millisecond
 )
 
-// countAttempts updates nc.attempts. record is about to replace nc.record. The caller must hold Replica.mu.
+// countAttempts updates nc.attempts. record is about to replace nc.record. The caller must hold Server.mu.
 func (nc *nodeConn) countAttempts(record Record) {
 	mayHaveMissedBatches := !nc.record.Remembers || time.Since(nc.polledAt) > pollGapMax
 	switch {
-	case record.Promised.Replica != nc.record.Promised.Replica, mayHaveMissedBatches:
+	case record.Promised.ServerID != nc.record.Promised.ServerID, mayHaveMissedBatches:
 		nc.attempts = 1
 	case record.Promised.Term != nc.record.Promised.Term:
 		nc.attempts++
@@ -39,15 +39,15 @@ func (nc *nodeConn) countAttempts(record Record) {
 	}
 }
 
-// showsRetry reports that another replica has had its term, and is trying again. After a loss of data, that replica may
-// have the only copy of the state, so it is left alone. The caller must hold Replica.mu.
+// showsRetry reports that another server has had its term, and is trying again. After a loss of data, that server may
+// have the only copy of the state, so it is left alone. The caller must hold Server.mu.
 func (nc *nodeConn) showsRetry(record Record) bool {
-	return nc.attempts > 1 && record.Remembers && record.Promised.Replica != nc.s.cfg.ID
+	return nc.attempts > 1 && record.Remembers && record.Promised.ServerID != nc.s.cfg.ID
 }
 
-// outbidRetries makes this replica's next term larger than those that a retrying replica may have taken meanwhile. The
-// nodes would refuse the very next term. The caller must hold Replica.mu, and call beginCampaign next.
-func (s *Replica) outbidRetries() {
+// outbidRetries makes this server's next term larger than those that a retrying server may have taken meanwhile. The
+// nodes would refuse the very next term. The caller must hold Server.mu, and call beginCampaign next.
+func (s *Server) outbidRetries() {
 	retried := s.countNodes(func(nc *nodeConn) bool { return nc.up && nc.showsRetry(nc.record) })
 	if retried >= s.quorum { // rule: a candidate outbids the retries of another
 		s.campaignTerm = max(s.campaignTerm, s.highestTerm+retryTermsMax)
@@ -55,7 +55,7 @@ func (s *Replica) outbidRetries() {
 }
 
 // noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The caller must
-// hold Replica.mu.
+// hold Server.mu.
 func (nc *nodeConn) noteFailedRead(p Promise) {
 	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
 	timedOut := nc.ballot.term == p.Term || errors.Is(nc.err, context.DeadlineExceeded)
@@ -64,5 +64,5 @@ func (nc *nodeConn) noteFailedRead(p Promise) {
 	}
 }
 
-// isSlow reports whether the node is among Replica.slowNodes. The caller must hold Replica.mu.
+// isSlow reports whether the node is among Server.slowNodes. The caller must hold Server.mu.
 func (nc *nodeConn) isSlow() bool { return slices.Contains(nc.s.slowNodes, nc.status.Name) }

@@ -46,7 +46,7 @@ func (b *bottleneck) carry(ctx context.Context, bytes int) {
 	}
 }
 
-// slowNode is a node as one replica reaches it, through some bottlenecks. As in package redisnode, a bulk.Pace for each
+// slowNode is a node as one server reaches it, through some bottlenecks. As in package redisnode, a bulk.Pace for each
 // direction makes the messages smaller after a timeout.
 type slowNode struct {
 	quorum.Node
@@ -88,7 +88,7 @@ func (n *slowNode) Connect(ctx context.Context) (quorum.Conn, error) {
 	return &slowConn{Conn: conn, Reporter: conn.(quorum.Reporter), node: n}, nil
 }
 
-// slowConn delays the calls to an in-memory node. It clears Record.Alone, since replicas can share a Redis.
+// slowConn delays the calls to an in-memory node. It clears Record.Alone, since servers can share a Redis.
 type slowConn struct {
 	quorum.Conn
 	quorum.Reporter

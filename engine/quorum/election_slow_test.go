@@ -36,7 +36,7 @@ type slowCluster struct {
 }
 
 type slowServer struct {
-	*replica
+	*server
 	uplink bottleneck   // uplink is shared by all of the server's links.
 	links  []bottleneck // links has one bottleneck for each node.
 }
@@ -60,7 +60,7 @@ func goPolicy() []quorum.Entry { return sizedEntries("module/", 8, 256<<10) }
 func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
 	c := &slowCluster{cluster: newCluster(t, size), nodeUplinks: make([]bottleneck, size)}
 	c.reigns = make(chan *quorum.Reign, 1000)
-	c.first = c.startServer("first", unlimited)
+	c.first = c.startWithBandwidth("first", unlimited)
 	c.awaitLeader(time.Minute)
 	write(t, c.reign, state...)
 	c.state = state
@@ -68,11 +68,11 @@ func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
 	return c
 }
 
-// startServer starts a replica whose links share the bandwidth kbits. Its reigns go to c.reigns.
-func (c *slowCluster) startServer(name string, kbits int64) *slowServer {
+// startWithBandwidth starts a server whose links share the bandwidth kbits. Its reigns go to c.reigns.
+func (c *slowCluster) startWithBandwidth(name string, kbits int64) *slowServer {
 	s := &slowServer{links: make([]bottleneck, c.size)}
 	s.uplink.kbits.Store(kbits)
-	s.replica = c.start(name, sendReignsTo(c.reigns), func(cfg *quorum.Config) {
+	s.server = c.start(name, sendReignsTo(c.reigns), func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			cfg.Nodes[n] = &slowNode{Node: node, bottlenecks: []*bottleneck{&s.uplink, &s.links[n], &c.nodeUplinks[n]}}
 		}
@@ -133,13 +133,13 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 						c.first.setFault(quorumtest.Silence)
 						time.Sleep(time.Second)
 					}
-					c.startServer("slow", 500)
+					c.startWithBandwidth("slow", 500)
 					time.Sleep(2 * time.Second)
 					c.first.setFault(quorumtest.Silence)
-					votedFor := func() string { return record(t, c.nodes[0]).Promised.Replica }
+					votedFor := func() string { return record(t, c.nodes[0]).Promised.ServerID }
 					testenv.AwaitEqual(t, "the vote", "slow", votedFor)
 
-					healthy := c.startServer("healthy", unlimited)
+					healthy := c.startWithBandwidth("healthy", unlimited)
 
 					c.awaitLeader(25 * time.Second)
 					if !healthy.isLeader() {
@@ -156,10 +156,10 @@ func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 	for range 10 { // The order of the polls is random.
 		testenv.VirtualTime(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, goPolicy())
-			c.startServer("slow", 500)
+			c.startWithBandwidth("slow", 500)
 			c.first.Close()
 			time.Sleep(30 * time.Second)
-			c.startServer("healthy", unlimited)
+			c.startWithBandwidth("healthy", unlimited)
 			c.awaitLeader(20 * time.Second)
 
 			select {
@@ -174,10 +174,10 @@ func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 func TestAServerThatWasSlowIsQuickAgainOnceAnotherHasLed(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
-		slow := c.startServer("slow", 500)
+		slow := c.startWithBandwidth("slow", 500)
 		c.first.Close()
 		time.Sleep(time.Minute) // The slow server keeps failing to read the state.
-		healthy := c.startServer("healthy", unlimited)
+		healthy := c.startWithBandwidth("healthy", unlimited)
 		c.awaitLeader(20 * time.Second)
 		slow.uplink.kbits.Store(unlimited)
 		time.Sleep(5 * time.Second)
@@ -271,7 +271,7 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 			c.reign.Write(goPolicy()[:1], nil)
 			time.Sleep(3 * time.Second)
 
-			c.startServer("healthy", unlimited)
+			c.startWithBandwidth("healthy", unlimited)
 
 			c.awaitLeader(20 * time.Second)
 		})
@@ -282,7 +282,7 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
-		next := c.startServer("next", unlimited)
+		next := c.startWithBandwidth("next", unlimited)
 		next.links[0].kbits.Store(900)
 		for _, n := range []int{1, 2} {
 			next.wires[n].Set(func(_ context.Context, op string, deliver func() error) error {
@@ -327,7 +327,7 @@ func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
 		}
 		run("the server restarts", func(_ *testing.T, c *slowCluster) {
 			c.first.Close()
-			c.startServer("next", unlimited)
+			c.startWithBandwidth("next", unlimited)
 
 			c.awaitLeader(within)
 		})
@@ -368,7 +368,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 	c := newSlowCluster(t, []int{1, 3, 3, 5}[random.IntN(4)], state)
 	slowServers := 1 + random.IntN(2)
 	for i := range slowServers {
-		s := c.startServer(fmt.Sprint("slow", i), unlimited)
+		s := c.startWithBandwidth(fmt.Sprint("slow", i), unlimited)
 		time.Sleep(time.Second)
 		s.slowDown(t, random)
 	}
@@ -393,7 +393,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 		}
 	}
 	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
-	c.startServer("healthy", unlimited)
+	c.startWithBandwidth("healthy", unlimited)
 
 	c.awaitSteadyCommits(within)
 }

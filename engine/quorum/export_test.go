@@ -2,21 +2,21 @@ package quorum
 
 import "context"
 
-// OpenByHand opens a replica that holds an election only when a test calls Elect, and writes nothing by itself.
-func OpenByHand(cfg Config) (*Replica, error) {
-	return open(cfg, func(_ *Replica, ctx context.Context) { <-ctx.Done() })
+// OpenByHand opens a server that holds an election only when a test calls Elect, and writes nothing by itself.
+func OpenByHand(cfg Config) (*Server, error) {
+	return open(cfg, func(_ *Server, ctx context.Context) { <-ctx.Done() })
 }
 
-// Elect holds an election in the given term, or in a later one if the replica needs that.
-func (s *Replica) Elect(ctx context.Context, term int64) {
+// Elect holds an election in the given term, or in a later one if the server needs that.
+func (s *Server) Elect(ctx context.Context, term int64) {
 	s.mu.Lock()
 	s.campaignTerm = max(s.campaignTerm, term-1)
 	s.mu.Unlock()
 	s.campaign(ctx, "a test says so")
 }
 
-// KnownServersKept returns how many other replicas this replica has a record of.
-func (s *Replica) KnownServersKept() int {
+// KnownServersKept returns how many other servers this server has a record of.
+func (s *Server) KnownServersKept() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.knownServers)

@@ -9,7 +9,7 @@ import (
 )
 
 // A release must not use data in a storage format that it does not know. So each node's label (label.go) names the
-// format, and an election upgrades it. This file also stops a replica for good, as when it finds a newer format.
+// format, and an election upgrades it. This file also stops a server for good, as when it finds a newer format.
 
 // The storage formats that this release reads and writes. They are not exported because they change between releases.
 const (
@@ -27,7 +27,7 @@ const KeyIncomplete = "incomplete"
 // incompleteByRestore is the value of KeyIncomplete after a restore. All releases accept any value that is not empty.
 const incompleteByRestore = "restored"
 
-// Errors that stop a replica; see Replica.Failed.
+// Errors that stop a server; see Server.Failed.
 var (
 	ErrNewerFormat = errors.New("the data was written by a newer release of permitd")
 	ErrMoved       = errors.New("the cluster has moved")
@@ -35,7 +35,7 @@ var (
 )
 
 // Format returns the cluster's storage format, at most 250 ms old; 0 until a node has shown it.
-func (s *Replica) Format() int {
+func (s *Server) Format() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.format
@@ -44,7 +44,7 @@ func (s *Replica) Format() int {
 // Format returns the storage format, which is the same throughout a reign.
 func (reign *Reign) Format() int { return reign.format }
 
-// Upgrade ends the reign and has this replica campaign again in the newest format. That election relabels the nodes,
+// Upgrade ends the reign and has this server campaign again in the newest format. That election relabels the nodes,
 // which cannot be undone. Upgrade does nothing if the reign is over or already has the newest format.
 func (reign *Reign) Upgrade() {
 	reign.s.mu.Lock()
@@ -58,7 +58,7 @@ func (reign *Reign) Upgrade() {
 }
 
 // upgradeEmbedded upgrades the format if the only node is a local file, which no other server can share. It saves a
-// copy of the file first, and stops the replica if that fails.
+// copy of the file first, and stops the server if that fails.
 func (reign *Reign) upgradeEmbedded() {
 	nodes := reign.s.cfg.Nodes
 	file, ok := nodes[0].(interface {
@@ -78,8 +78,8 @@ func (reign *Reign) upgradeEmbedded() {
 }
 
 // chooseFormat sets the label for an election. A reign in an older format cannot continue under that label. The caller
-// must hold Replica.mu.
-func (s *Replica) chooseFormat() {
+// must hold Server.mu.
+func (s *Server) chooseFormat() {
 	format := cmp.Or(s.format, newestFormat)
 	name := label{nodes: s.nodeList, format: format}.String()
 	s.cluster = Cluster{Name: name, Formerly: s.nodeList, Durable: s.cfg.Durable}
@@ -89,7 +89,7 @@ func (s *Replica) chooseFormat() {
 }
 
 // cluster returns the Cluster to send with a request for the node's vote. A node that was away may have any older
-// format, so Formerly names the label with that format. The caller must hold Replica.mu.
+// format, so Formerly names the label with that format. The caller must hold Server.mu.
 func (nc *nodeConn) cluster() Cluster {
 	c := nc.s.cluster
 	if format := parseLabel(nc.record.Cluster).format; format < parseLabel(c.Name).format {
@@ -98,20 +98,20 @@ func (nc *nodeConn) cluster() Cluster {
 	return c
 }
 
-// Failed is closed when the replica has stopped for a reason that only an operator can remove. Ready then returns that
+// Failed is closed when the server has stopped for a reason that only an operator can remove. Ready then returns that
 // reason: ErrNewerFormat, ErrMoved, ErrDamaged, the error of Config.Seed, that given to Reign.Fail, or that an
 // embedded store could not be upgraded.
-func (s *Replica) Failed() <-chan struct{} { return s.failed }
+func (s *Server) Failed() <-chan struct{} { return s.failed }
 
-// Fail ends the reign and stops the replica for good; see Replica.Failed.
+// Fail ends the reign and stops the server for good; see Server.Failed.
 func (reign *Reign) Fail(err error) {
 	reign.s.mu.Lock()
 	defer reign.s.mu.Unlock()
 	reign.s.fail(err)
 }
 
-// fail stops the replica. The caller must hold Replica.mu.
-func (s *Replica) fail(err error) {
+// fail stops the server. The caller must hold Server.mu.
+func (s *Server) fail(err error) {
 	if s.failure != nil {
 		return
 	}
@@ -124,7 +124,7 @@ func (s *Replica) fail(err error) {
 	close(s.failed)
 }
 
-// lockedOut reports whether the node's label refuses this replica for good.
+// lockedOut reports whether the node's label refuses this server for good.
 func (nc *nodeConn) lockedOut() bool {
 	return !nc.up && (errors.Is(nc.err, ErrNewerFormat) || errors.Is(nc.err, ErrMoved))
 }

@@ -15,13 +15,13 @@ import (
 // These tests are about stored data that is older, newer or damaged. Each node has a label, Record.Cluster, with its
 // cluster's nodes and the storage format, as in "a b c; format 6". A label without a format means format 2.
 //
-// The nodes are a, b and c, and subset picks some by letter. serve and mustServe run a replica for a while, which
-// commits entries such as heldLease (lease=held), and cannot read the value "garbage". Silence on a wire cuts a replica
+// The nodes are a, b and c, and subset picks some by letter. serve and mustServe run a server for a while, which
+// commits entries such as heldLease (lease=held), and cannot read the value "garbage". Silence on a wire cuts a server
 // off from one node.
 
 // store fills the nodes as another release would: with name as their label, and without a checksum.
 func (c *cluster) store(name string, entries ...quorum.Entry) {
-	ctx, p := c.t.Context(), quorum.Promise{Term: 1, Replica: "other"}
+	ctx, p := c.t.Context(), quorum.Promise{Term: 1, ServerID: "other"}
 	for _, node := range c.nodes {
 		conn, _ := node.Connect(ctx)
 		_, err := conn.Promise(ctx, p, quorum.Cluster{Name: name})
@@ -79,7 +79,7 @@ func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 		nodes.mustServe(heldLease...)
 		for _, node := range nodes.subset("ab").nodes {
 			conn, _ := node.Connect(t.Context())
-			p := quorum.Promise{Term: record(t, node).Promised.Term + 1, Replica: "other"}
+			p := quorum.Promise{Term: record(t, node).Promised.Term + 1, ServerID: "other"}
 			_, err := conn.Promise(t.Context(), p, quorum.Cluster{Name: "a b c; format 3", Formerly: "a b c"})
 			if err := errors.Join(err, conn.Close()); err != nil {
 				t.Fatal(err)
@@ -102,7 +102,7 @@ func TestAnUpgradeTakesAlongNodesOfEachOlderFormat(t *testing.T) {
 	})
 }
 
-func TestUnusableDataStopsAReplicaAndStaysAsItIs(t *testing.T) {
+func TestUnusableDataStopsAServerAndStaysAsItIs(t *testing.T) {
 	for name, want := range map[string]error{
 		"a b c; format 7":             quorum.ErrNewerFormat,
 		"a b c; format 3; moved to d": quorum.ErrMoved,
@@ -167,8 +167,8 @@ func TestDamagedNodesAreRefilledFromASoundOne(t *testing.T) {
 	}
 }
 
-// The lease is committed on a and b. Then a is damaged, and the next replica does not reach b for 20 s. If the vote of
-// a counted, that replica would lead with the state of c, which lacks the lease.
+// The lease is committed on a and b. Then a is damaged, and the next server does not reach b for 20 s. If the vote of
+// a counted, that server would lead with the state of c, which lacks the lease.
 func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 3)
@@ -191,8 +191,8 @@ func TestADamagedNodeDoesNotVoteForOneThatLags(t *testing.T) {
 	})
 }
 
-// Config.Seed supplies the first state of a new cluster. The first replica stops when it has filled 0 to 3 nodes with
-// that state. The next replica must have the state too, and call Seed again only if no node was filled.
+// Config.Seed supplies the first state of a new cluster. The first server stops when it has filled 0 to 3 nodes with
+// that state. The next server must have the state too, and call Seed again only if no node was filled.
 func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 	for filled := range 4 {
 		testenv.VirtualTime(t, func(t *testing.T) {
@@ -227,7 +227,7 @@ func TestASeedSurvivesAKillAtAnyStep(t *testing.T) {
 // would overwrite its leases. The second attempt comes after a restart of the node.
 func TestAStateWhoseLastBatchIsUnreadableIsNoFreshStart(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
-		nodes, ctx, p := newCluster(t, 1), t.Context(), quorum.Promise{Term: 1, Replica: "other"}
+		nodes, ctx, p := newCluster(t, 1), t.Context(), quorum.Promise{Term: 1, ServerID: "other"}
 		nodes.store("a single node", heldLease...)
 		conn, _ := nodes.nodes[0].Connect(ctx)
 		stored, unreadable := quorum.Last{Term: 1, Number: 1}, quorum.Last{}

@@ -26,7 +26,7 @@ const longOutage = 130 * time.Second
 type lossRun struct {
 	*lossChecker
 	cluster  *cluster
-	running  []*watchedReplica
+	running  []*watchedServer
 	allNodes []int
 	random   *rand.Rand
 }
@@ -35,16 +35,16 @@ func (r *lossRun) sleepBetween(least, most time.Duration) {
 	time.Sleep(least + time.Duration(r.random.Int64N(int64(most-least))))
 }
 
-// leader returns the index of a replica that leads, or -1.
+// leader returns the index of a server that leads, or -1.
 func (r *lossRun) leader() int {
-	return slices.IndexFunc(r.running, func(w *watchedReplica) bool { return w.isLeader() })
+	return slices.IndexFunc(r.running, func(w *watchedServer) bool { return w.isLeader() })
 }
 
-func (r *lossRun) startNew() *watchedReplica {
-	return r.start(r.cluster, fmt.Sprint("new", len(r.replicas)), r.random.Uint64(), 0)
+func (r *lossRun) startNew() *watchedServer {
+	return r.start(r.cluster, fmt.Sprint("new", len(r.servers)), r.random.Uint64(), 0)
 }
 
-func (r *lossRun) crash(w *watchedReplica) {
+func (r *lossRun) crash(w *watchedServer) {
 	r.setReachable(w, cutOff, r.allNodes...)
 	w.Close()
 }
@@ -62,7 +62,7 @@ func (r *lossRun) emptyAllNodes() {
 	}
 }
 
-// heal ends all faults, after which each replica must find a leader.
+// heal ends all faults, after which each server must find a leader.
 func (r *lossRun) heal() {
 	r.setReachableForAll(reachable, r.allNodes...)
 	time.Sleep(15 * time.Second)
@@ -108,8 +108,8 @@ func (r *lossRun) lingerAfterGoodbye() {
 	r.sleepBetween(3*time.Second, 6*time.Second)
 }
 
-// giveUpANode has an operator give up a dead node after a loss, at any replica. The first command fails, because its
-// replica reaches only one node. No cold start may rely on that command later.
+// giveUpANode has an operator give up a dead node after a loss, at any server. The first command fails, because its
+// server reaches only one node. No cold start may rely on that command later.
 func (r *lossRun) giveUpANode() {
 	if len(r.allNodes) == 1 {
 		return
@@ -139,10 +139,10 @@ func (r *lossRun) giveUpANode() {
 	}
 }
 
-// hideALeader has a new replica lead while all others are cut off. Its grants are lost, and the former leader may skip
-// the pause. The new replica comes back only to say goodbye.
+// hideALeader has a new server lead while all others are cut off. Its grants are lost, and the former leader may skip
+// the pause. The new server comes back only to say goodbye.
 func (r *lossRun) hideALeader() {
-	time.Sleep(time.Minute) // The leader forgets the replicas that have crashed.
+	time.Sleep(time.Minute) // The leader forgets the servers that have crashed.
 	r.setReachableForAll(cutOff, r.allNodes...)
 	hidden := r.startNew()
 	defer r.crash(hidden)

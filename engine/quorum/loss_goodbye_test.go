@@ -9,19 +9,19 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// These tests are about replicas that stop, start or have a stale DNS address at about the time of a loss of data.
-// Grants then pause, unless the last leader has the state in memory and the other replicas that it knows vouch that
+// These tests are about servers that stop, start or have a stale DNS address at about the time of a loss of data.
+// Grants then pause, unless the last leader has the state in memory and the other servers that it knows vouch that
 // nobody else has led. A follower that stops cleanly vouches in advance, with a goodbye. The shared helpers are:
 //
 //   - runScenario gives a test the nodes a, b and c, in virtual time. wipe restarts nodes without their data.
 //   - ttl(d) is an entry that stands for a lease of d. seedOldValue stores a lease of 30 s.
 //   - startLeaderAndFollower uses only node a, and grants a lease of an hour. Its result failOver has the node lose
-//     that lease. moveTo points a replica's address to another node. A manual replica never campaigns by itself.
-//   - hold delays a replica's calls of one kind, such as "record" (a poll) or "check" (the confirmation of a vote).
+//     that lease. moveTo points a server's address to another node. A manual server never campaigns by itself.
+//   - hold delays a server's calls of one kind, such as "record" (a poll) or "check" (the confirmation of a vote).
 //   - The expect methods wait some seconds, and then check the pause of the only leader.
 
 // retireAndStop has a follower say goodbye, as changed by alter, and stop. The leader then lists no followers.
-func (p *scriptedReplica) retireAndStop(leader *scriptedReplica, alter ...func(*quorum.Goodbye)) {
+func (p *scriptedServer) retireAndStop(leader *scriptedServer, alter ...func(*quorum.Goodbye)) {
 	p.s.Helper()
 	goodbye := p.Retire()
 	if goodbye == nil {
@@ -40,14 +40,14 @@ func TestAFollowerThatSaidGoodbyeNeedNotVouch(t *testing.T) {
 	t.Run("one node", func(t *testing.T) {
 		runScenario(t, func(s *scenario) {
 			leader, follower, failOver := s.startLeaderAndFollower()
-			follower.retireAndStop(leader.scriptedReplica)
+			follower.retireAndStop(leader.scriptedServer)
 			failOver()
-			s.expectSkippedPause(leader.scriptedReplica)
+			s.expectSkippedPause(leader.scriptedServer)
 		})
 	})
 	t.Run("three nodes, and it led before the leader took over", func(t *testing.T) {
 		runScenario(t, func(s *scenario) {
-			former, leader := s.startReplica("former"), s.startReplica("leader")
+			former, leader := s.startServer("former"), s.startServer("leader")
 			former.disconnect(all...)
 			time.Sleep(5 * time.Second)
 			leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
@@ -61,18 +61,18 @@ func TestAFollowerThatSaidGoodbyeNeedNotVouch(t *testing.T) {
 	})
 }
 
-// In each case, the goodbye does not rule out that another replica has led. So the loss must cause a pause.
+// In each case, the goodbye does not rule out that another server has led. So the loss must cause a pause.
 func TestAGoodbyeDoesNotCountWithoutEveryCondition(t *testing.T) {
-	for name, stop := range map[string]func(leader, follower oneNodeReplica){
-		"no commit follows": func(leader, follower oneNodeReplica) {
+	for name, stop := range map[string]func(leader, follower oneNodeServer){
+		"no commit follows": func(leader, follower oneNodeServer) {
 			leader.hold("write", a)
-			follower.retireAndStop(leader.scriptedReplica)
+			follower.retireAndStop(leader.scriptedServer)
 		},
-		"it was meant for another leader": func(leader, follower oneNodeReplica) {
-			follower.retireAndStop(leader.scriptedReplica, func(g *quorum.Goodbye) { g.Leader = "other" })
+		"it was meant for another leader": func(leader, follower oneNodeServer) {
+			follower.retireAndStop(leader.scriptedServer, func(g *quorum.Goodbye) { g.Leader = "other" })
 		},
-		"the follower saw a newer term": func(leader, follower oneNodeReplica) {
-			follower.retireAndStop(leader.scriptedReplica, func(g *quorum.Goodbye) { g.Newest++ })
+		"the follower saw a newer term": func(leader, follower oneNodeServer) {
+			follower.retireAndStop(leader.scriptedServer, func(g *quorum.Goodbye) { g.Newest++ })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -93,13 +93,13 @@ func TestAFollowerThatLedOnAnotherPrimaryMustStillVouch(t *testing.T) {
 		leader, follower := s.splitAcrossTwoPrimaries()
 		follower.moveTo(a)
 		time.Sleep(3 * time.Second)
-		follower.retireAndStop(leader.scriptedReplica)
+		follower.retireAndStop(leader.scriptedServer)
 		s.wipe(a)
 		s.expectPauseAfterLoss(time.Hour)
 	})
 }
 
-func TestAReplicaThatSaidGoodbyeNeverLeads(t *testing.T) {
+func TestAServerThatSaidGoodbyeNeverLeads(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, _ := s.startLeaderAndFollower()
 		follower.Retire()
@@ -119,7 +119,7 @@ func TestNeitherALeaderNorACandidateSaysGoodbye(t *testing.T) {
 		}
 		follower.hold("check", a)
 		leader.crash()
-		for record(s.T, s.nodes[a]).Promised.Replica != "follower" {
+		for record(s.T, s.nodes[a]).Promised.ServerID != "follower" {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if got := follower.Retire(); got != nil {
@@ -140,14 +140,14 @@ func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 			time.Sleep(25 * time.Second)
 		}
 		if got := leader.KnownServersKept(); got != 3 {
-			s.Errorf("the leader keeps %d replicas in mind, want the last 3", got)
+			s.Errorf("the leader keeps %d servers in mind, want the last 3", got)
 		}
 	})
 }
 
 // moveAddress makes node b the primary, with a copy of a. The given servers find b at once. Node a stays writable, but
 // a deleted key makes it count as having lost data.
-func (s *scenario) moveAddress(servers ...oneNodeReplica) {
+func (s *scenario) moveAddress(servers ...oneNodeServer) {
 	s.nodes[b].Restart(s.nodes[a].Snapshot())
 	s.nodes[a].DeleteKey(quorum.KeySecret)
 	for _, p := range servers {
@@ -155,24 +155,24 @@ func (s *scenario) moveAddress(servers ...oneNodeReplica) {
 	}
 }
 
-// For up to a minute, DNS leads a new replica to the old primary, which the others have marked as left. If the replica
+// For up to a minute, DNS leads a new server to the old primary, which the others have marked as left. If the server
 // were elected there, its old state would have the newest term, and would later replace the leader's.
-func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T) {
+func TestANewServerWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T) {
 	for _, stale := range []time.Duration{9 * time.Second, 59 * time.Second} {
 		t.Run(stale.String(), func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				leader, follower, _ := s.startLeaderAndFollower()
 				s.moveAddress(leader, follower)
-				s.expectSkippedPause(leader.scriptedReplica)
+				s.expectSkippedPause(leader.scriptedServer)
 				leader.write(quorum.Entry{"x", "newer"})
 				fresh := s.startOnOneNode("fresh")
 				fresh.address.left.Store(s.nodes[a])
 				time.Sleep(stale - 3*time.Second) // startOnOneNode has taken 3 s.
 				if fresh.isLeading() {
-					s.Error("the new replica leads on the old primary, want it to wait")
+					s.Error("the new server leads on the old primary, want it to wait")
 				}
 				fresh.moveTo(b)
-				if got := s.expectPause(0); got != leader.scriptedReplica || s.nodes[b].State()["x"] != "newer" {
+				if got := s.expectPause(0); got != leader.scriptedServer || s.nodes[b].State()["x"] != "newer" {
 					s.Errorf("%s leads with x=%s, want the leader with x=newer", got.name, s.nodes[b].State()["x"])
 				}
 			})
@@ -180,7 +180,7 @@ func TestANewReplicaWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T)
 	}
 }
 
-// The node loses data, and all replicas stay on it. A cold start takes 1 s. Before that, a follower waits 5 s for the
+// The node loses data, and all servers stay on it. A cold start takes 1 s. Before that, a follower waits 5 s for the
 // last leader, or 60 s for DNS if the node is marked as an old primary ("left"). Record.Remembers is true again once a
 // leader has stored its state on the node.
 func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
@@ -202,7 +202,7 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 				if test.leaderDies {
 					leader.crash()
 				}
-				s.moveAddress() // No replica finds node b.
+				s.moveAddress() // No server finds node b.
 				began := time.Now()
 				for !record(s.T, s.nodes[a]).Remembers && time.Since(began) < 2*time.Minute {
 					time.Sleep(250 * time.Millisecond)
@@ -215,17 +215,17 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	}
 }
 
-// exchangeEvents reconnects a replica. It and the leader then exchange their recovery events.
+// exchangeEvents reconnects a server. It and the leader then exchange their recovery events.
 // If a loss has had no pause, the leader begins a new reign with one.
-func (p *scriptedReplica) exchangeEvents(leader *scriptedReplica) {
+func (p *scriptedServer) exchangeEvents(leader *scriptedServer) {
 	p.reconnect(all...)
-	fromReplica := p.MergeSkips(nil)
-	fromLeader := leader.MergeSkips(fromReplica)
+	fromServer := p.MergeSkips(nil)
+	fromLeader := leader.MergeSkips(fromServer)
 	p.MergeSkips(fromLeader)
 }
 
-// expectNoNewPause ends the pause as an operator would, and checks that the returning replica causes no further pause.
-func (s *scenario) expectNoNewPause(returning *scriptedReplica) {
+// expectNoNewPause ends the pause as an operator would, and checks that the returning server causes no further pause.
+func (s *scenario) expectNoNewPause(returning *scriptedServer) {
 	s.Helper()
 	leader := s.onlyLeader()
 	leader.lastReign.EndRecoveryPause()
@@ -238,8 +238,8 @@ func (s *scenario) expectNoNewPause(returning *scriptedReplica) {
 }
 
 // missLoss has the nodes lose a lease of an hour while all who saw it are cut off.
-func (s *scenario) missLoss() (leader, follower *scriptedReplica) {
-	leader, follower = s.startReplica("leader"), s.startReplica("follower")
+func (s *scenario) missLoss() (leader, follower *scriptedServer) {
+	leader, follower = s.startServer("leader"), s.startServer("follower")
 	leader.write(ttl(time.Hour))
 	s.awaitReconnects()
 	leader.disconnect(all...)
@@ -248,7 +248,7 @@ func (s *scenario) missLoss() (leader, follower *scriptedReplica) {
 	return leader, follower
 }
 
-// A new replica takes the wiped nodes for a new cluster, and does not pause. The first replica that comes back must
+// A new server takes the wiped nodes for a new cluster, and does not pause. The first server that comes back must
 // cause the pause, and the second must not repeat it.
 func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 	for _, first := range []string{"leader", "follower"} {
@@ -258,7 +258,7 @@ func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 				if first == "follower" {
 					early, late = late, early
 				}
-				fresh := s.startReplica("fresh")
+				fresh := s.startServer("fresh")
 				s.expectPause(0)
 				early.exchangeEvents(fresh)
 				s.expectPauseAfterLoss(time.Hour)
@@ -270,9 +270,9 @@ func TestALossThatPassedForAFirstStartCausesOnePause(t *testing.T) {
 
 // The followers early and late saw a TTL of a minute, and only the leader knows of a lease of an hour. After the loss,
 // early pauses for a minute. That covers what late saw, but the former leader's return must cause a pause of an hour.
-func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
+func TestAServerThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader, early, late := s.startReplica("leader"), s.startReplica("early"), s.startReplica("late")
+		leader, early, late := s.startServer("leader"), s.startServer("early"), s.startServer("late")
 		leader.write(ttl(time.Minute))
 		// The signing secret will survive, so only a drop in the batch number can show the loss. A minute of
 		// heartbeats makes that number large.
@@ -294,7 +294,7 @@ func TestAReplicaThatMissedAColdStartPausesOnlyForALongerTTL(t *testing.T) {
 	})
 }
 
-// Twice, a new replica takes wiped nodes for a new cluster, and only the witness knows better. The first pause must not
+// Twice, a new server takes wiped nodes for a new cluster, and only the witness knows better. The first pause must not
 // count for the second loss. A new cluster takes its term from the clock, so terms that ran ahead go back.
 func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 	for name, termsAhead := range map[string]int64{"terms follow the clock": 0, "the first terms ran ahead": 1000} {
@@ -302,11 +302,11 @@ func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				s.term += termsAhead
 				s.seedOldValue()
-				witness := s.startManualReplica("witness")
+				witness := s.startManualServer("witness")
 				for i := range 2 {
 					witness.disconnect(all...)
 					s.wipe(all...)
-					fresh := s.startReplica(fmt.Sprint("fresh", i))
+					fresh := s.startServer(fmt.Sprint("fresh", i))
 					witness.exchangeEvents(fresh)
 					s.expectPauseAfterLoss(30 * time.Second)
 					witness.exchangeEvents(fresh)
@@ -322,13 +322,13 @@ func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 // cluster's. Going by terms alone, that pause would cover the loss that follows, and grants would go on at once.
 func TestAPauseDoesNotCoverALaterLossInASmallerTerm(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		witness := s.startManualReplica("witness")
+		witness := s.startManualServer("witness")
 		known := witness.MergeSkips([]quorum.Skip{{Term: s.term + 1000, Paid: time.Hour}})
 		s.seedOldValue()
 		s.awaitReconnects()
 		witness.disconnect(all...)
 		s.wipe(all...)
-		fresh := s.startReplica("fresh")
+		fresh := s.startServer("fresh")
 		witness.exchangeEvents(fresh)
 		if got := s.expectPauseAfterLoss(30 * time.Second).lastReign.Term(); got <= known[0].Term {
 			s.Errorf("got the term %d, want one above that of the pause, %d", got, known[0].Term)
@@ -336,10 +336,10 @@ func TestAPauseDoesNotCoverALaterLossInASmallerTerm(t *testing.T) {
 	})
 }
 
-func TestAReplicaThatMissedALossPausesWhenItIsElectedItself(t *testing.T) {
+func TestAServerThatMissedALossPausesWhenItIsElectedItself(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, follower := s.missLoss()
-		fresh := s.startReplica("fresh")
+		fresh := s.startServer("fresh")
 		fresh.Close()
 		fresh.stopped = true
 		follower.reconnect(all...)
@@ -347,11 +347,11 @@ func TestAReplicaThatMissedALossPausesWhenItIsElectedItself(t *testing.T) {
 	})
 }
 
-func TestAReplicaThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
+func TestAServerThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		var log warningCounter
-		leader := s.startReplica("leader")
-		s.openReplica("follower", quorum.Open, log.attach)
+		leader := s.startServer("leader")
+		s.openServer("follower", quorum.Open, log.attach)
 		leader.write(ttl(time.Hour))
 		s.awaitReconnects()
 		leader.crash()
@@ -363,8 +363,8 @@ func TestAReplicaThatPausesForALossDoesNotWarnThatItMissedIt(t *testing.T) {
 	})
 }
 
-// The operator has chosen a restore without a pause, and a move loses nothing. A returning replica must accept both.
-func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
+// The operator has chosen a restore without a pause, and a move loses nothing. A returning server must accept both.
+func TestAServerThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
 	for name, offline := range map[string]func(s *scenario) error{
 		"a restore": func(s *scenario) error {
 			s.wipe(all...)
@@ -380,13 +380,13 @@ func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				old := s.startReplica("old")
+				old := s.startServer("old")
 				old.write(ttl(time.Hour))
 				old.disconnect(all...)
 				if err := offline(s); err != nil {
 					s.Fatal(err)
 				}
-				s.startReplica("next")
+				s.startServer("next")
 				s.expectNoNewPause(old)
 			})
 		})
@@ -396,13 +396,13 @@ func TestAReplicaThatMissedARestoreOrAMoveCausesNoPause(t *testing.T) {
 // The nodes lose a lease of an hour, and nobody reports it. A second loss causes a pause of a minute. The state is then
 // incomplete and names no leader, as after a restore. But no operator chose that minute, so it does not cover the hour.
 func TestOnlyThePauseOfARestoreCoversALongerTTL(t *testing.T) {
-	for name, pauseForAMinute := range map[string]func(s *scenario, leader *scriptedReplica){
-		"a clean stop after a cold start": func(s *scenario, leader *scriptedReplica) {
+	for name, pauseForAMinute := range map[string]func(s *scenario, leader *scriptedServer){
+		"a clean stop after a cold start": func(s *scenario, leader *scriptedServer) {
 			s.restartNodes()
 			s.expectPauseAfterLoss(time.Minute)
 			leader.Close()
 		},
-		"a move after a loss": func(s *scenario, leader *scriptedReplica) {
+		"a move after a loss": func(s *scenario, leader *scriptedServer) {
 			leader.crash()
 			s.restartNodes()
 			if err := quorum.Move(s.Context(), quorum.MoveConfig{From: s.wired(nil), To: s.wired(nil)}); err != nil {
@@ -413,10 +413,10 @@ func TestOnlyThePauseOfARestoreCoversALongerTTL(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				returning, _ := s.missLoss()
-				fresh := s.startReplica("fresh")
+				fresh := s.startServer("fresh")
 				fresh.mustCommit(ttl(time.Minute))
 				pauseForAMinute(s, fresh)
-				next := s.startReplica("next")
+				next := s.startServer("next")
 
 				returning.exchangeEvents(next)
 

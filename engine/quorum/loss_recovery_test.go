@@ -15,15 +15,15 @@ import (
 
 // These tests are about which state survives when most nodes lose their data, and what the operator is told. An
 // election then needs every node that the operator has not "given up" as lost for good. The last leader "offers" the
-// state in its memory by a report on the nodes, so that the other replicas let it win.
+// state in its memory by a report on the nodes, so that the other servers let it win.
 //
-// A scenario (scenario_test.go) has the nodes a, b and c, in virtual time. The replica that starts first leads. wipe
+// A scenario (scenario_test.go) has the nodes a, b and c, in virtual time. The server that starts first leads. wipe
 // restarts nodes empty, and writing ttl(d) stands for granting a lease of d. expectPause(d) waits 6 s, checks that the
 // only leader pauses grants for d, and returns that leader.
 
 // loseAll has node a die, and the others lose their data. It returns when all election timeouts have long passed.
 func (s *scenario) loseAll() {
-	for _, p := range s.replicas {
+	for _, p := range s.servers {
 		p.disconnect(a)
 	}
 	s.wipe(b, c)
@@ -31,47 +31,47 @@ func (s *scenario) loseAll() {
 }
 
 // giveUp is the operator's command to go on without node a.
-func (p *scriptedReplica) giveUp() error {
+func (p *scriptedServer) giveUp() error {
 	ctx, cancel := context.WithTimeout(p.s.Context(), 20*time.Second)
 	defer cancel()
 	return p.Recover(ctx, []string{"a"})
 }
 
-func (p *scriptedReplica) mustGiveUp() {
+func (p *scriptedServer) mustGiveUp() {
 	p.s.Helper()
 	if err := p.giveUp(); err != nil {
 		p.s.Fatal(err)
 	}
 }
 
-// expectNoLeader checks that no replica leads, even after several election timeouts.
+// expectNoLeader checks that no server leads, even after several election timeouts.
 func (s *scenario) expectNoLeader() {
 	s.Helper()
 	time.Sleep(10 * time.Second)
-	for _, p := range s.replicas {
+	for _, p := range s.servers {
 		if p.isLeading() {
 			s.Errorf("got the leader %s, want all to wait for node a", p.name)
 		}
 	}
 }
 
-// Only the leader's memory still has x=new. If the replica that gets the operator's command won, x would be lost.
-func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
-	for i, name := range []string{"leader", "follower", "fresh replica"} {
-		// The other replicas wait five seconds for the leader, so each of these delays is short enough.
+// Only the leader's memory still has x=new. If the server that gets the operator's command won, x would be lost.
+func TestTheSameStateSurvivesWhicheverServerGivesUpANode(t *testing.T) {
+	for i, name := range []string{"leader", "follower", "fresh server"} {
+		// The other servers wait five seconds for the leader, so each of these delays is short enough.
 		for late := time.Duration(0); late <= 4500*time.Millisecond; late += 900 * time.Millisecond {
 			t.Run(fmt.Sprintf("the %s does, and the leader is %v late", name, late), func(t *testing.T) {
 				runScenario(t, func(s *scenario) {
-					leader := s.startReplica("leader")
+					leader := s.startServer("leader")
 					leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
-					s.startReplica("follower")
+					s.startServer("follower")
 					s.loseAll()
-					s.wipe(a) // The fresh replica must see no state before it is cut off.
-					s.openReplica("fresh", quorum.Open).disconnect(a)
+					s.wipe(a) // The fresh server must see no state before it is cut off.
+					s.openServer("fresh", quorum.Open).disconnect(a)
 					time.Sleep(10 * time.Second)
 					leader.disconnect(b, c)
 					time.AfterFunc(late, func() { leader.allowReconnect(b, c) })
-					s.replicas[i].mustGiveUp()
+					s.servers[i].mustGiveUp()
 					s.awaitReconnects() // Recover can return just before Config.Lead is called.
 					if !leader.isLeading() {
 						s.Fatal("got another leader, want the one that has the state")
@@ -89,8 +89,8 @@ func TestTheSameStateSurvivesWhicheverReplicaGivesUpANode(t *testing.T) {
 // again, or it would win with the damaged state.
 func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
-		s.startReplica("follower")
+		leader := s.startServer("leader")
+		s.startServer("follower")
 		leader.hold("report", all...)
 		leader.hold("promise", all...)
 		for _, node := range s.nodes {
@@ -99,17 +99,17 @@ func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 		time.Sleep(time.Second)
 		leader.deliverHeld("report", all...)
 		time.Sleep(1490 * time.Millisecond) // The shortest election timeout is 1.5 s.
-		if got := record(s.T, s.nodes[a]).Promised.Replica; got != "leader" {
-			s.Errorf("got a vote for the %s, want it to wait for the replica that offers its state", got)
+		if got := record(s.T, s.nodes[a]).Promised.ServerID; got != "leader" {
+			s.Errorf("got a vote for the %s, want it to wait for the server that offers its state", got)
 		}
 	})
 }
 
-func TestARecoveryGoesOnWithoutTheOfferOfADeadReplica(t *testing.T) {
+func TestARecoveryGoesOnWithoutTheOfferOfADeadServer(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.write(ttl(time.Hour))
-		follower := s.startReplica("follower")
+		follower := s.startServer("follower")
 		s.loseAll()
 		leader.crash()
 		follower.mustGiveUp()
@@ -119,8 +119,8 @@ func TestARecoveryGoesOnWithoutTheOfferOfADeadReplica(t *testing.T) {
 
 func TestANodeIsGivenUpForOneRecoveryOnly(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.startReplica("leader")
-		follower := s.startReplica("follower")
+		s.startServer("leader")
+		follower := s.startServer("follower")
 		s.loseAll()
 		follower.mustGiveUp()
 		s.loseAll()
@@ -130,7 +130,7 @@ func TestANodeIsGivenUpForOneRecoveryOnly(t *testing.T) {
 
 func TestARecoveryThatFailedGivesUpNothingLater(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader, follower := s.startReplica("leader"), s.startReplica("follower")
+		leader, follower := s.startServer("leader"), s.startServer("follower")
 		s.loseAll()
 		leader.disconnect(b)
 		follower.disconnect(b)
@@ -157,8 +157,8 @@ func (s *scenario) saveNodes() (rollBack func()) {
 }
 
 // rotate has the leader replace the signing secret. That ends its reign, so rotate also waits for the next election.
-func (p *scriptedReplica) rotate(secret string) {
-	p.write() // This checks that the replica leads, and updates lastReign.
+func (p *scriptedServer) rotate(secret string) {
+	p.write() // This checks that the server leads, and updates lastReign.
 	p.lastReign.ReplaceSecret(secret)
 	time.Sleep(time.Second)
 }
@@ -177,12 +177,12 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				leader := s.startReplica("leader")
+				leader := s.startServer("leader")
 				leader.write(quorum.Entry{"fence", "500"})
 				leader.rotate(test.stored)
 				rollBack := s.saveNodes()
 				leader.rotate(test.known)
-				s.startReplica("follower")
+				s.startServer("follower")
 				leader.crash()
 				rollBack()
 				if got := s.expectPause(0).lastReign.State()[quorum.KeySecret]; got != test.want {
@@ -196,15 +196,15 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 // The follower saw the rotation to B, but never campaigns. If it kept B, it could not connect to the new leader.
 func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.rotate("A")
 		rollBack := s.saveNodes()
 		leader.rotate("B,A:900")
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		time.Sleep(time.Second)
 		leader.crash()
 		rollBack()
-		s.openReplica("restarted", quorum.Open)
+		s.openServer("restarted", quorum.Open)
 		s.expectPause(0)
 		if got := follower.Secret(); got != "A" {
 			s.Errorf("got the secret %q, want A", got)
@@ -214,20 +214,20 @@ func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 
 // expectOutdated checks when, by the leader's account, its outdated state was last written. A zero want means that the
 // state is not outdated. The tolerance is the 2 s for which a leader that is cut off goes on writing heartbeats.
-func (s *scenario) expectOutdated(leader *scriptedReplica, want time.Time) {
+func (s *scenario) expectOutdated(leader *scriptedServer, want time.Time) {
 	s.Helper()
 	if got := leader.lastReign.Outdated(); got.Sub(want).Abs() > 2*time.Second {
 		s.Errorf("got a state that is outdated since %v, want %v", got, want)
 	}
 }
 
-// The first replica is deposed, and follows the second for a minute. Then the second dies together with all data, so
+// The first server is deposed, and follows the second for a minute. Then the second dies together with all data, so
 // the only state left is the one from the first reign.
 func TestOutdatedReportsTheAgeOfAFormerLeadersState(t *testing.T) {
 	for name, interrupted := range map[string]bool{"at once": false, "after a reload that failed": true} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				first, second := s.startReplica("first"), s.startReplica("second")
+				first, second := s.startServer("first"), s.startServer("second")
 				first.disconnect(all...)
 				deposed := time.Now()
 				time.Sleep(5 * time.Second)
@@ -249,7 +249,7 @@ func TestOutdatedReportsTheAgeOfAFormerLeadersState(t *testing.T) {
 }
 
 // In twoLeaders, the first leader is cut off for 5 s and misses its successor's lease of an hour. Then all nodes are
-// wiped. The successor reaches only two nodes, so it can offer its state, but the first replica wins.
+// wiped. The successor reaches only two nodes, so it can offer its state, but the first server wins.
 func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
@@ -259,9 +259,9 @@ func TestAnOfferShowsAFormerLeaderThatItsStateIsOutdated(t *testing.T) {
 	})
 }
 
-// As in the test above, the first replica wins with an outdated state, so it may have missed a rotation of the secret.
+// As in the test above, the first server wins with an outdated state, so it may have missed a rotation of the secret.
 // At the second loss it is the last leader, and can have missed none.
-func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
+func TestOnlyTheServerThatLedLastRulesOutAnOldSecret(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
 		second.reconnect(a, b)
@@ -277,11 +277,11 @@ func TestOnlyTheReplicaThatLedLastRulesOutAnOldSecret(t *testing.T) {
 
 func TestAFollowerSaysFromWhenASnapshotIs(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		rollBack := s.saveNodes()
 		taken := time.Now()
 		time.Sleep(time.Minute)
-		s.startReplica("follower")
+		s.startServer("follower")
 		leader.crash()
 		rollBack()
 		s.expectOutdated(s.expectPause(0), taken)
@@ -291,7 +291,7 @@ func TestAFollowerSaysFromWhenASnapshotIs(t *testing.T) {
 // warningCounter counts the warnings that permits may be held twice.
 type warningCounter struct{ lossWarnings atomic.Int64 }
 
-// attach is an option that sends a replica's log to the counter.
+// attach is an option that sends a server's log to the counter.
 func (l *warningCounter) attach(cfg *quorum.Config) {
 	cfg.Log = slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
@@ -303,32 +303,32 @@ func (l *warningCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// The former leader is cut off during "meanwhile". It must warn only if another replica has taken over with a state
+// The former leader is cut off during "meanwhile". It must warn only if another server has taken over with a state
 // that lacks committed batches.
 func TestAFormerLeaderWarnsOnceOfALossThatItMissed(t *testing.T) {
 	for name, test := range map[string]struct {
 		meanwhile func(s *scenario, rollBack func())
 		want      int64
 	}{
-		"a failover": {func(s *scenario, _ func()) { s.startReplica("next") }, 0},
+		"a failover": {func(s *scenario, _ func()) { s.startServer("next") }, 0},
 		"rotations": {
-			func(s *scenario, _ func()) { s.startReplica("next").rotate("C,B:900") }, 0,
+			func(s *scenario, _ func()) { s.startServer("next").rotate("C,B:900") }, 0,
 		},
 		"a loss from which it recovers itself": {func(s *scenario, _ func()) { s.wipe(all...) }, 0},
 		"a fresh start that has written more batches": {func(s *scenario, _ func()) {
 			s.wipe(all...)
-			s.startReplica("next")
+			s.startServer("next")
 			time.Sleep(time.Minute)
 		}, 1},
 		"a start from a snapshot": {func(s *scenario, rollBack func()) {
 			rollBack()
-			s.startReplica("next")
+			s.startServer("next")
 		}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				var log warningCounter
-				former := s.openReplica("former", quorum.Open, log.attach)
+				former := s.openServer("former", quorum.Open, log.attach)
 				time.Sleep(3 * time.Second)
 				rollBack := s.saveNodes()
 				time.Sleep(20 * time.Second) // The snapshot falls behind by about 50 heartbeats.

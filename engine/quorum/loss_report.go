@@ -10,7 +10,7 @@ import (
 )
 
 // Say a leader has granted a lease of an hour, and then restarts together with nodes that keep nothing. To the
-// restarted replica the cluster looks new. Only a follower knows better, and it may lose the election. So each replica
+// restarted server the cluster looks new. Only a follower knows better, and it may lose the election. So each server
 // leaves a report of what it has seen on every node that has lost data. The candidate reads it there in a cold start,
 // which is an election in which no quorum of the nodes is intact.
 
@@ -19,31 +19,31 @@ import (
 // snapshot of a node, must not count in a later loss.
 const givenUpLasts = 4 * time.Second
 
-// Report is what replicas have reported to a node that has lost data. The zero value is no report.
+// Report is what servers have reported to a node that has lost data. The zero value is no report.
 type Report struct {
 	// Seen says that the cluster has had a state, so this is no first start.
 	Seen bool
-	// Longest is the longest TTL in the newest state that a replica has seen, in whole milliseconds.
+	// Longest is the longest TTL in the newest state that a server has seen, in whole milliseconds.
 	Longest time.Duration
 	// Term is the term of a state which a former or present leader has in its memory and offers for the recovery, or 0.
 	Term int64
-	// Newest is the term of the newest batch that a replica has seen.
+	// Newest is the term of the newest batch that a server has seen.
 	Newest int64
 
-	// WitnessTerm is the term of the node's newest vote that a replica had seen when it reported. Such a replica is a
+	// WitnessTerm is the term of the node's newest vote that a server had seen when it reported. Such a server is a
 	// witness of that vote. The candidate needs witnesses to skip the recovery pause (loss_skip_pause.go).
 	WitnessTerm int64
-	// Witnesses has the sorted IDs of the replicas that had seen that vote, with spaces between.
+	// Witnesses has the sorted IDs of the servers that had seen that vote, with spaces between.
 	Witnesses string
-	// RivalTerm is the newest term in which a witness saw a commit of any replica but the one that got the vote. A
+	// RivalTerm is the newest term in which a witness saw a commit of any server but the one that got the vote. A
 	// witness that believes it led last itself names WitnessTerm.
 	RivalTerm int64
 
-	GivenUp   string // GivenUp has the names that Replica.Recover was called with, one on each line.
+	GivenUp   string // GivenUp has the names that Server.Recover was called with, one on each line.
 	GivenUpAt int64  // GivenUpAt is when that call was last known to wait, in Unix seconds on the node's clock.
 }
 
-// Reporter is a Conn whose node keeps reports. On a node that several replicas share and that is no Reporter, a cold
+// Reporter is a Conn whose node keeps reports. On a node that several servers share and that is no Reporter, a cold
 // start knows only what the candidate itself has seen. Report is not a method of Conn, because adding one would break
 // other implementations.
 type Reporter interface {
@@ -57,7 +57,7 @@ type Reporter interface {
 	//   - Witnesses and RivalTerm belong to their WitnessTerm. A report with a larger WitnessTerm replaces them, and
 	//     one with an equal WitnessTerm is merged into them.
 	//
-	// If a node does not store GivenUp and GivenUpAt, Replica.Recover acts on one replica only. If it does not store
+	// If a node does not store GivenUp and GivenUpAt, Server.Recover acts on one server only. If it does not store
 	// Newest and the three fields about witnesses, a leader with followers always pauses.
 	Report(ctx context.Context, report Report, durable bool) error
 }
@@ -92,8 +92,8 @@ func (r Report) forElection() election.Report {
 	}
 }
 
-// givenUp reports whether an operator is giving up the node, at this replica or at another. The caller must hold
-// Replica.mu.
+// givenUp reports whether an operator is giving up the node, at this server or at another. The caller must hold
+// Server.mu.
 func (nc *nodeConn) givenUp() bool {
 	reportsGivenUp := func(other *nodeConn) bool {
 		record := &other.record
@@ -110,12 +110,12 @@ func (nc *nodeConn) givenUp() bool {
 	return slices.Contains(nc.s.givenUp, nc.status.Name) || slices.ContainsFunc(nc.s.nodeConns, reportsGivenUp)
 }
 
-// observeState notes what a node's record shows of the state, which this replica may have to report later. The caller
-// must hold Replica.mu.
+// observeState notes what a node's record shows of the state, which this server may have to report later. The caller
+// must hold Server.mu.
 //
 // Terms can repeat after all was lost, so a state that looks older may be the current one, and one that looks newer may
 // be an old snapshot. Only a new batch in a healthy cluster proves that the longest TTL has become shorter.
-func (s *Replica) observeState(record Record) {
+func (s *Server) observeState(record Record) {
 	heldNewest := s.snapshot().HoldsNewest()
 	newer := record.Last.Compare(s.newestSeen) > 0
 	if newer {
@@ -123,7 +123,7 @@ func (s *Replica) observeState(record Record) {
 		s.newestSeenAt = time.Now()
 		s.failedTerms = 0
 		// One poll can show both a leader's resignation and the vote for its successor, which must not be interrupted.
-		// A vote that comes with the first batch that this replica sees does not count, because its age is unknown.
+		// A vote that comes with the first batch that this server sees does not count, because its age is unknown.
 		// A move, a restore or a dead candidate may have left it.
 		votedSinceBatch := record.Promised.Term > record.Last.Term
 		if votedSinceBatch && s.sawState { // rule: a vote counts even if the same poll shows a new batch
@@ -142,27 +142,27 @@ func (s *Replica) observeState(record Record) {
 	}
 }
 
-// sendReport sends what this replica has seen to a node that has lost data, unless the node has that already.
+// sendReport sends what this server has seen to a node that has lost data, unless the node has that already.
 func (nc *nodeConn) sendReport(ctx context.Context, conn Conn) error {
 	s := nc.s
 	s.mu.Lock()
 	record := nc.record
 	report := Report{Seen: s.sawState, Longest: s.longestTTL, Newest: s.newestSeen.Term}
-	report.Seen = report.Seen || record.Report.Seen // This replica may have started after the loss.
+	report.Seen = report.Seen || record.Report.Seen // This server may have started after the loss.
 	report.WitnessTerm = record.Promised.Term
 	report.Witnesses = s.cfg.ID
 	report.RivalTerm = election.RivalTerm(s.cfg.ID, s.commits, election.Vote(record.Promised))
 	if s.snapshot().HoldsNewest() { // rule: a former leader offers its state
 		report.Term = s.history.newest().Term
 	}
-	if len(s.givenUp) > 0 { // rule: the other replicas learn which nodes are given up
+	if len(s.givenUp) > 0 { // rule: the other servers learn which nodes are given up
 		report.GivenUp = strings.Join(s.givenUp, "\n")
 		report.GivenUpAt = record.Time.Unix()
 	}
 	s.mu.Unlock()
 	reporter, ok := conn.(Reporter)
 	isNews := report.Seen && record.Report.merge(report) != record.Report
-	if ok && isNews && !record.Remembers { // rule: every replica reports to the nodes that lost data
+	if ok && isNews && !record.Remembers { // rule: every server reports to the nodes that lost data
 		return nc.callWithTimeout(func() error { return reporter.Report(ctx, report, s.cfg.Durable) })
 	}
 	return nil

@@ -17,19 +17,19 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// TestSimulationOfDataLoss wipes nodes at any moment, while replicas crash, stop, or start with a stale DNS address. A
-// checker listens on all connections, so it knows what each replica has seen. It checks three rules of SAFETY.md:
+// TestSimulationOfDataLoss wipes nodes at any moment, while servers crash, stop, or start with a stale DNS address. A
+// checker listens on all connections, so it knows what each server has seen. It checks three rules of SAFETY.md:
 //
-//   - A cold start waits a second for reports. If a replica reaches a quorum throughout that second, the pause must
-//     cover the longest TTL that this replica saw (checkPause).
-//   - The last leader skips the pause only if it has all grants of the replicas that it could know of (checkSkip).
-//   - A new replica may take wiped nodes for a new cluster (a "first start"), and lose grants without a pause. The
-//     pause must then begin when the replica that made those grants is back (listFollowers).
+//   - A cold start waits a second for reports. If a server reaches a quorum throughout that second, the pause must
+//     cover the longest TTL that this server saw (checkPause).
+//   - The last leader skips the pause only if it has all grants of the servers that it could know of (checkSkip).
+//   - A new server may take wiped nodes for a new cluster (a "first start"), and lose grants without a pause. The
+//     pause must then begin when the server that made those grants is back (listFollowers).
 //
 // Each run ends with one of the rare sequences of faults in loss_episodes_test.go.
 //
 // eachSeed runs each seed in virtual time. ttl(d) is an entry that stands for a lease of d, pauseOf returns what is
-// left of a pause, and markShared makes a node in memory look like a Redis that other replicas may reach.
+// left of a pause, and markShared makes a node in memory look like a Redis that other servers may reach.
 func TestSimulationOfDataLoss(t *testing.T) {
 	testenv.Long(t)
 	var paused, skipped, goodbyes, stale, missed int
@@ -42,7 +42,7 @@ func TestSimulationOfDataLoss(t *testing.T) {
 		missed += checker.missedGrants
 	})
 	t.Logf("%d cold starts owed a pause, and %d skipped it", paused, skipped)
-	t.Logf("%d followers said goodbye, %d replicas had a stale address, and %d grants were lost in a first start",
+	t.Logf("%d followers said goodbye, %d servers had a stale address, and %d grants were lost in a first start",
 		goodbyes, stale, missed)
 	seeds := int(simSeeds.Count)
 	if seeds >= 10 && (skipped < seeds/2 || paused < seeds/2) {
@@ -53,46 +53,46 @@ func TestSimulationOfDataLoss(t *testing.T) {
 // coldStartTakes is the second that a cold start waits for reports, plus a few round trips.
 const coldStartTakes = 1100 * time.Millisecond
 
-// lossChecker knows the true order of the states, and what each replica has seen of them.
+// lossChecker knows the true order of the states, and what each server has seen of them.
 type lossChecker struct {
 	t *testing.T
 
 	mu          sync.Mutex
 	order       map[quorum.Last]int    // order numbers the batches as they first reach a node.
 	authors     map[quorum.Last]string // authors has the server that made each batch.
-	replicas    []*watchedReplica
+	servers     []*watchedServer
 	pausedUntil time.Time // pausedUntil is when grants may begin, unless data is lost again.
 	pausesOwed  int       // pausesOwed counts the cold starts that had to pause.
 	trace       []string
 
 	// grants maps the key of each committed grant to the leader that made it, until a cold start loses the grant.
-	grants        map[string]*watchedReplica
+	grants        map[string]*watchedServer
 	lastGrant     int
 	pausesSkipped int // pausesSkipped counts the cold starts that skipped the pause.
 
 	// lostWithoutPause has the entries of grants that a first start has lost, until a pause begins.
-	lostWithoutPause map[string]*watchedReplica
+	lostWithoutPause map[string]*watchedServer
 
 	// givenUpUntil is the latest time at which a cold start may end without the votes of all nodes.
 	givenUpUntil time.Time
 	voters       map[quorum.Promise]int // voters counts the nodes that have given each vote.
-	// beforeRead is called once, with the name of the next node from which a replica reads the state.
+	// beforeRead is called once, with the name of the next node from which a server reads the state.
 	beforeRead atomic.Pointer[func(node string)]
 
 	goodbyes     int // goodbyes counts the followers that told the leader that they stop.
-	staleStarts  int // staleStarts counts the replicas that started with a stale address.
+	staleStarts  int // staleStarts counts the servers that started with a stale address.
 	missedGrants int // missedGrants counts the grants that a first start has lost.
 }
 
-// watchedReplica is one run of a replica, with what the checker knows of it.
-type watchedReplica struct {
-	*replica
+// watchedServer is one run of a server, with what the checker knows of it.
+type watchedServer struct {
+	*server
 	disconnected       []bool    // disconnected is set for each node that it does not reach.
 	reachesQuorumSince time.Time // reachesQuorumSince is when it began to reach a majority. It is zero if it does not.
 	seen               []seenState
 
 	listedAt map[string]time.Time // listedAt has when it last listed each of its followers.
-	reign    *quorum.Reign        // reign is the replica's latest reign.
+	reign    *quorum.Reign        // reign is the server's latest reign.
 	ledAt    time.Time            // ledAt is when that reign began.
 
 	committedAt time.Time // committedAt is when it last committed a list of its followers.
@@ -102,7 +102,7 @@ type watchedReplica struct {
 	staleUntil time.Time
 }
 
-// seenState is a state that was newer than all that the replica had seen before.
+// seenState is a state that was newer than all that the server had seen before.
 type seenState struct {
 	at      time.Time
 	last    quorum.Last
@@ -114,11 +114,11 @@ func (lc *lossChecker) note(format string, args ...any) {
 	lc.trace = append(lc.trace, time.Now().Format("04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-// watchedNode is a node as one replica reaches it. Its connections report all records and writes to the checker.
+// watchedNode is a node as one server reaches it. Its connections report all records and writes to the checker.
 type watchedNode struct {
 	quorum.Node
 	checker *lossChecker
-	replica *watchedReplica
+	server  *watchedServer
 }
 
 type watchedConn struct {
@@ -127,22 +127,22 @@ type watchedConn struct {
 }
 
 func (t watchedNode) Connect(ctx context.Context) (quorum.Conn, error) {
-	if time.Now().Before(t.replica.staleUntil) {
-		conn, err := t.replica.oldPrimary.Connect(ctx)
+	if time.Now().Before(t.server.staleUntil) {
+		conn, err := t.server.oldPrimary.Connect(ctx)
 		return staleConn{conn, t}, err
 	}
 	conn, err := t.Node.Connect(ctx)
 	return watchedConn{conn, t}, err
 }
 
-// staleConn leads to a primary that the other replicas have left.
+// staleConn leads to a primary that the other servers have left.
 type staleConn struct {
 	quorum.Conn
 	watchedNode
 }
 
 func (c staleConn) Record(ctx context.Context) (quorum.Record, error) {
-	if !time.Now().Before(c.replica.staleUntil) {
+	if !time.Now().Before(c.server.staleUntil) {
 		return quorum.Record{}, errDisconnected
 	}
 	record, err := c.Conn.Record(ctx)
@@ -151,7 +151,7 @@ func (c staleConn) Record(ctx context.Context) (quorum.Record, error) {
 }
 
 func (c staleConn) Promise(_ context.Context, p quorum.Promise, _ quorum.Cluster) (quorum.Record, error) {
-	c.checker.t.Errorf("%s campaigns on the old primary, want it to wait for the new address", p.Replica)
+	c.checker.t.Errorf("%s campaigns on the old primary, want it to wait for the new address", p.ServerID)
 	return quorum.Record{}, errDisconnected
 }
 
@@ -181,16 +181,16 @@ func (c watchedConn) Read(
 	return c.Conn.Read(ctx, p, cursor, check)
 }
 
-// noteRecord notes the state that a node shows to the replica, and passes the answer on.
+// noteRecord notes the state that a node shows to the server, and passes the answer on.
 func (t watchedNode) noteRecord(record quorum.Record, err error) (quorum.Record, error) {
 	t.checker.mu.Lock()
 	defer t.checker.mu.Unlock()
-	seen := t.replica.seen
+	seen := t.server.seen
 	isNewer := len(seen) == 0 || t.checker.order[record.Last] > t.checker.order[seen[len(seen)-1].last]
 	if err == nil && record.Remembers && isNewer {
-		madeBy := quorum.Promise{Term: record.Last.Term, Replica: t.checker.authors[record.Last]}
+		madeBy := quorum.Promise{Term: record.Last.Term, ServerID: t.checker.authors[record.Last]}
 		state := seenState{at: time.Now(), last: record.Last, longest: record.Longest, madeBy: madeBy}
-		t.replica.seen = append(seen, state)
+		t.server.seen = append(seen, state)
 	}
 	return markShared(record, err)
 }
@@ -200,12 +200,12 @@ func (c watchedConn) Report(ctx context.Context, report quorum.Report, durable b
 }
 
 func (c watchedConn) Write(ctx context.Context, p quorum.Promise, prev, last quorum.Last, batch []quorum.Entry) error {
-	c.checker.noteBatch(last, p.Replica)
+	c.checker.noteBatch(last, p.ServerID)
 	return c.Conn.Write(ctx, p, prev, last, batch)
 }
 
 func (c watchedConn) End(ctx context.Context, p quorum.Promise, parts int, last quorum.Last) error {
-	c.checker.noteBatch(last, p.Replica)
+	c.checker.noteBatch(last, p.ServerID)
 	return c.Conn.End(ctx, p, parts, last)
 }
 
@@ -219,12 +219,12 @@ func (lc *lossChecker) noteBatch(last quorum.Last, sender string) {
 	}
 }
 
-// owedPause returns the longest TTL in the newest state that the replica saw before the cold start began. If it saw
+// owedPause returns the longest TTL in the newest state that the server saw before the cold start began. If it saw
 // further states since, it may have reported any of them, so the shortest of those TTLs counts.
 //
 // The states that the cold start itself has made do not count. The term alone does not identify them, because a new
 // server can repeat a term that began in the same second, if the nodes have forgotten it (A5 in SAFETY.md).
-func (w *watchedReplica) owedPause(coldStart quorum.Promise, began time.Time) time.Duration {
+func (w *watchedServer) owedPause(coldStart quorum.Promise, began time.Time) time.Duration {
 	var owed time.Duration
 	for _, s := range w.seen {
 		switch {
@@ -239,7 +239,7 @@ func (w *watchedReplica) owedPause(coldStart quorum.Promise, began time.Time) ti
 
 func TestTheLossCheckerTellsTwoLeadersOfOneTermApart(t *testing.T) {
 	checker := &lossChecker{order: map[quorum.Last]int{}, authors: map[quorum.Last]string{}}
-	follower := watchedNode{checker: checker, replica: &watchedReplica{}}
+	follower := watchedNode{checker: checker, server: &watchedServer{}}
 	see := func(author string, number int64, longest time.Duration) {
 		last := quorum.Last{Term: 7, Number: number}
 		checker.noteBatch(last, author)
@@ -249,17 +249,17 @@ func TestTheLossCheckerTellsTwoLeadersOfOneTermApart(t *testing.T) {
 	}
 	began := time.Now()
 	see("old", 31, 10*time.Minute)
-	follower.replica.seen[0].at = began.Add(-time.Second)
+	follower.server.seen[0].at = began.Add(-time.Second)
 	see("old", 34, 5*time.Minute)
 	see("new", 2, time.Minute) // A pause that is too short must not excuse itself.
 
-	if got := follower.replica.owedPause(quorum.Promise{Term: 7, Replica: "new"}, began); got != 5*time.Minute {
+	if got := follower.server.owedPause(quorum.Promise{Term: 7, ServerID: "new"}, began); got != 5*time.Minute {
 		t.Errorf("the cold start owes %v, want the 5m of the last state before the loss", got)
 	}
 }
 
 // checkPause checks that a reign which begins pauses for as long as is owed.
-func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *quorum.Reign) {
+func (lc *lossChecker) checkPause(leader *watchedServer, name string, reign *quorum.Reign) {
 	pause, term := pauseOf(reign), reign.Term()
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
@@ -269,7 +269,7 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 	if leader.retired {
 		lc.t.Errorf("%s leads after its goodbye, want it to hold no election", name)
 	}
-	vote := quorum.Promise{Term: term, Replica: name}
+	vote := quorum.Promise{Term: term, ServerID: name}
 	voters := lc.voters[vote]
 	if reign.Why() == "cold_start" && voters < len(leader.disconnected) && time.Now().After(lc.givenUpUntil) {
 		lc.t.Errorf("the cold start of %s has %d voters, want all nodes, because none is given up", name, voters)
@@ -278,10 +278,10 @@ func (lc *lossChecker) checkPause(leader *watchedReplica, name string, reign *qu
 	if reign.SkippedPause() {
 		lc.checkSkip(leader, reign)
 	} else if reign.Why() == "cold_start" {
-		maps.DeleteFunc(lc.grants, func(key string, _ *watchedReplica) bool { return reign.State()[key] == "" })
+		maps.DeleteFunc(lc.grants, func(key string, _ *watchedServer) bool { return reign.State()[key] == "" })
 		began := time.Now().Add(-coldStartTakes)
 		var owed time.Duration
-		for _, w := range lc.replicas {
+		for _, w := range lc.servers {
 			if !w.reachesQuorumSince.IsZero() && w.reachesQuorumSince.Before(began) {
 				owed = max(owed, w.owedPause(vote, began))
 			}
@@ -306,12 +306,12 @@ func (lc *lossChecker) trackLostGrants(reign *quorum.Reign) {
 		lc.missedGrants += len(lc.grants)
 		maps.Copy(lc.lostWithoutPause, lc.grants)
 	}
-	maps.DeleteFunc(lc.lostWithoutPause, func(key string, _ *watchedReplica) bool { return state[key] != "" })
+	maps.DeleteFunc(lc.lostWithoutPause, func(key string, _ *watchedServer) bool { return state[key] != "" })
 }
 
-// checkSkip allows a skipped pause to lose only the grants of a replica that the leader could not know of. Such a
-// replica was not listed as a follower in the last minute, and did not reach the nodes throughout the cold start.
-func (lc *lossChecker) checkSkip(leader *watchedReplica, reign *quorum.Reign) {
+// checkSkip allows a skipped pause to lose only the grants of a server that the leader could not know of. Such a
+// server was not listed as a follower in the last minute, and did not reach the nodes throughout the cold start.
+func (lc *lossChecker) checkSkip(leader *watchedServer, reign *quorum.Reign) {
 	lc.pausesSkipped++
 	if idle := time.Since(leader.committedAt); !leader.committedAt.IsZero() && idle > longOutage {
 		lc.t.Errorf("%s skips the pause %v after its last commit, want a pause", leader.name, idle)
@@ -331,15 +331,15 @@ func (lc *lossChecker) checkSkip(leader *watchedReplica, reign *quorum.Reign) {
 	}
 }
 
-// listFollowers does the engine's part. It stores the other replicas that reach a quorum as followers, and has them
+// listFollowers does the engine's part. It stores the other servers that reach a quorum as followers, and has them
 // exchange their known losses and pauses with the leader (MergeSkips). A follower is informed once it has had a second
 // to poll the nodes. If the leader or an informed follower made a grant that was lost without a pause, the reign must
 // commit nothing more.
-func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign) {
+func (lc *lossChecker) listFollowers(leader *watchedServer, reign *quorum.Reign) {
 	lc.mu.Lock()
 	var names []string
-	var informed []*watchedReplica
-	for _, w := range lc.replicas {
+	var informed []*watchedServer
+	for _, w := range lc.servers {
 		if w == leader || w.reachesQuorumSince.IsZero() {
 			continue
 		}
@@ -372,7 +372,7 @@ func (lc *lossChecker) listFollowers(leader *watchedReplica, reign *quorum.Reign
 }
 
 // grant writes a lease under a key of its own, and notes when that is committed.
-func (lc *lossChecker) grant(leader *watchedReplica, reign *quorum.Reign, lasts time.Duration) {
+func (lc *lossChecker) grant(leader *watchedServer, reign *quorum.Reign, lasts time.Duration) {
 	lc.mu.Lock()
 	lc.lastGrant++
 	key := fmt.Sprint("grant/", lc.lastGrant)
@@ -384,9 +384,9 @@ func (lc *lossChecker) grant(leader *watchedReplica, reign *quorum.Reign, lasts 
 	})
 }
 
-// lead is the replicas' Config.Lead, and grants leases of random lengths. During a pause it leaves the longest TTL
+// lead is the servers' Config.Lead, and grants leases of random lengths. During a pause it leaves the longest TTL
 // alone, as the engine does. It soon ends the pause, as an operator may.
-func (lc *lossChecker) lead(w *watchedReplica, name string, reign *quorum.Reign, random *rand.Rand) {
+func (lc *lossChecker) lead(w *watchedServer, name string, reign *quorum.Reign, random *rand.Rand) {
 	lc.checkPause(w, name, reign)
 	reign.Write([]quorum.Entry{{Key: quorum.KeyIncomplete}}, nil)
 	for {
@@ -416,8 +416,8 @@ func (lc *lossChecker) clearOwedPause(why string) {
 // These are the values for setReachable.
 const cutOff, reachable = false, true
 
-// setReachable cuts a replica off from some nodes, or lets it reach them again.
-func (lc *lossChecker) setReachable(w *watchedReplica, reaches bool, nodes ...int) {
+// setReachable cuts a server off from some nodes, or lets it reach them again.
+func (lc *lossChecker) setReachable(w *watchedServer, reaches bool, nodes ...int) {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	lc.note("%s reaches %v: %t", w.name, nodes, reaches)
@@ -432,8 +432,8 @@ func (lc *lossChecker) setReachable(w *watchedReplica, reaches bool, nodes ...in
 	}
 }
 
-// sayGoodbye has a follower tell its leader that it stops. It reports false if the replica is no follower.
-func (lc *lossChecker) sayGoodbye(w *watchedReplica) bool {
+// sayGoodbye has a follower tell its leader that it stops. It reports false if the server is no follower.
+func (lc *lossChecker) sayGoodbye(w *watchedServer) bool {
 	goodbye := w.Retire()
 	if goodbye == nil {
 		return false
@@ -443,7 +443,7 @@ func (lc *lossChecker) sayGoodbye(w *watchedReplica) bool {
 	lc.note("%s says %+v", w.name, *goodbye)
 	lc.goodbyes++
 	w.retired = true
-	for _, leader := range lc.replicas {
+	for _, leader := range lc.servers {
 		if leader.reign != nil { // A goodbye is resent to the next leader, so any may get it.
 			leader.reign.Dismiss(*goodbye)
 		}
@@ -451,10 +451,10 @@ func (lc *lossChecker) sayGoodbye(w *watchedReplica) bool {
 	return true
 }
 
-// start starts a replica whose calls take up to 5 ms each way. If stale is not 0, the address of the only node leads to
+// start starts a server whose calls take up to 5 ms each way. If stale is not 0, the address of the only node leads to
 // an old primary for that long, which is a copy of the node as it is now.
-func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Duration) *watchedReplica {
-	w := &watchedReplica{
+func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Duration) *watchedServer {
+	w := &watchedServer{
 		disconnected: make([]bool, c.size),
 		staleUntil:   time.Now().Add(stale),
 		listedAt:     map[string]time.Time{},
@@ -466,7 +466,7 @@ func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Du
 		w.oldPrimary.Restart(c.nodes[0].Snapshot())
 		w.oldPrimary.DeleteKey(quorum.KeySecret) // So the copy counts as having lost data.
 	}
-	w.replica = c.start(name, func(cfg *quorum.Config) {
+	w.server = c.start(name, func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			wire := node.(*quorumtest.Wire)
 			wire.Set(func(_ context.Context, _ string, deliver func() error) error {
@@ -480,7 +480,7 @@ func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Du
 				defer time.Sleep(rand.N(5 * time.Millisecond))
 				return deliver()
 			})
-			wire.Node = watchedNode{Node: wire.Node, checker: lc, replica: w}
+			wire.Node = watchedNode{Node: wire.Node, checker: lc, server: w}
 		}
 		random := rand.New(rand.NewPCG(seed, 1))
 		cfg.Lead = func(reign *quorum.Reign) { lc.lead(w, name, reign, random) }
@@ -488,7 +488,7 @@ func (lc *lossChecker) start(c *cluster, name string, seed uint64, stale time.Du
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
 	lc.note("%s starts, with a stale address for %v", name, stale)
-	lc.replicas = append(lc.replicas, w)
+	lc.servers = append(lc.servers, w)
 	return w
 }
 
@@ -501,19 +501,19 @@ func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 		order:            map[quorum.Last]int{},
 		authors:          map[quorum.Last]string{},
 		voters:           map[quorum.Promise]int{},
-		grants:           map[string]*watchedReplica{},
-		lostWithoutPause: map[string]*watchedReplica{},
+		grants:           map[string]*watchedServer{},
+		lostWithoutPause: map[string]*watchedServer{},
 	}
 	allNodes := r.Perm(c.size)
-	running := make([]*watchedReplica, 2+r.IntN(2))
+	running := make([]*watchedServer, 2+r.IntN(2))
 	for i := range running {
 		running[i] = checker.start(c, fmt.Sprint("r", i), r.Uint64(), 0)
 	}
 	snapshots := make([]quorum.Snapshot, c.size)
-	// For a minute after a replica has crashed, no pause can be skipped. So only half of the runs have crashes.
+	// For a minute after a server has crashed, no pause can be skipped. So only half of the runs have crashes.
 	crashes := r.IntN(2) == 0
 	deployRandom := rand.New(rand.NewPCG(seed, 2))
-	// replace stops replica i without a handover, and starts a new one, which may have a stale address.
+	// replace stops server i without a handover, and starts a new one, which may have a stale address.
 	replace := func(i, step int, seed uint64) {
 		checker.setReachable(running[i], cutOff, allNodes...)
 		running[i].Close()
@@ -541,7 +541,7 @@ func simulateLoss(t *testing.T, seed uint64) *lossChecker {
 			checker.setReachable(running[i], cutOff, allNodes...)
 		case 2, 3, 4:
 			checker.setReachable(running[i], reachable, allNodes...)
-		case 5, 6: // The replica crashes, or a deploy may replace it.
+		case 5, 6: // The server crashes, or a deploy may replace it.
 			if crashes {
 				replace(i, step, r.Uint64())
 				continue

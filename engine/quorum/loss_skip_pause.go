@@ -11,39 +11,39 @@ import (
 )
 
 // After the nodes have lost data, grants pause until the lost leases have expired. The last leader can skip that pause,
-// since it has the whole state in memory, if the other replicas that it knows vouch that nobody else has led. This file
-// keeps what a replica must know for that, and makes up for a pause that was wrongly left out. SAFETY.md has the
+// since it has the whole state in memory, if the other servers that it knows vouch that nobody else has led. This file
+// keeps what a server must know for that, and makes up for a pause that was wrongly left out. SAFETY.md has the
 // steps, and package election the decisions.
 
 const (
-	// knownServerKept is how long a replica still counts as known. A leader needs the report of each replica that it
+	// knownServerKept is how long a server still counts as known. A leader needs the report of each server that it
 	// knew of within knownServerKept before its last commit, or later.
 	knownServerKept = time.Minute
-	// commitsMax is the number of terms whose commits a replica keeps a record of.
+	// commitsMax is the number of terms whose commits a server keeps a record of.
 	commitsMax = 32
 )
 
 // Skip is a recovery event: a skipped pause, a loss that was noticed late, or a committed pause. Callers only pass it
-// on, as JSON; see Replica.MergeSkips.
+// on, as JSON; see Server.MergeSkips.
 type Skip = election.RecoveryEvent
 
-// tenure is the time in which, as far as it knows, this replica has been the only writer of the state in its memory. It
-// can span several reigns, and ends when the replica reads a state from a node or finds a loss.
+// tenure is the time in which, as far as it knows, this server has been the only writer of the state in its memory. It
+// can span several reigns, and ends when the server reads a state from a node or finds a loss.
 type tenure struct {
 	since          int64         // since is its first term.
 	committedAt    time.Duration // committedAt is when a batch was last committed, on Config.Now.
 	listsFollowers bool          // listsFollowers says that the state machine has written KeyFollowers.
 }
 
-// knownServer is what a leader knows of another replica.
+// knownServer is what a leader knows of another server.
 type knownServer struct {
 	notedAt time.Duration // notedAt is when it was last known to exist, on Config.Now.
 	retired bool          // retired says that it has stopped cleanly and need not vouch; see Reign.Dismiss.
 }
 
-// noteServers notes that the replicas with these IDs exist, and forgets those that no longer count. The caller must
-// hold Replica.mu.
-func (s *Replica) noteServers(ids ...string) {
+// noteServers notes that the servers with these IDs exist, and forgets those that no longer count. The caller must
+// hold Server.mu.
+func (s *Server) noteServers(ids ...string) {
 	maps.DeleteFunc(s.knownServers, func(id string, _ knownServer) bool { return !s.isRecentlyKnown(id) })
 	for _, id := range ids {
 		if id != "" {
@@ -53,37 +53,37 @@ func (s *Replica) noteServers(ids ...string) {
 }
 
 // forgetStoppedLeader drops a known server if record shows that it has led and then stopped cleanly. That server cannot
-// vouch, and need not, because it never campaigns again. If it has committed anything, this replica must read that from
-// a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Replica.mu.
-func (s *Replica) forgetStoppedLeader(record Record) {
+// vouch, and need not, because it never campaigns again. If it has committed anything, this server must read that from
+// a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Server.mu.
+func (s *Server) forgetStoppedLeader(record Record) {
 	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
 	handedOver := record.Remembers && record.Last.Term == record.Promised.Term && record.Leader == ""
 	if handedOver && !s.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly need not vouch
-		delete(s.knownServers, record.Promised.Replica)
+		delete(s.knownServers, record.Promised.ServerID)
 	}
 }
 
-// isRecentlyKnown reports that a replica was noted at most knownServerKept before the last commit. The caller must hold
-// Replica.mu.
-func (s *Replica) isRecentlyKnown(id string) bool {
+// isRecentlyKnown reports that a server was noted at most knownServerKept before the last commit. The caller must hold
+// Server.mu.
+func (s *Server) isRecentlyKnown(id string) bool {
 	return s.knownServers[id].notedAt >= s.history.tenure.committedAt-knownServerKept
 }
 
 // noteFollowers notes the followers in KeyFollowers as known servers if batch replaces that list, so that a follower
-// which has just left still counts. Call it before batch is applied. The caller must hold Replica.mu.
-func (s *Replica) noteFollowers(batch []Entry) {
+// which has just left still counts. Call it before batch is applied. The caller must hold Server.mu.
+func (s *Server) noteFollowers(batch []Entry) {
 	if slices.ContainsFunc(batch, func(e Entry) bool { return e.Key == KeyFollowers }) {
 		s.history.tenure.listsFollowers = true
 		s.noteServers(strings.Fields(s.history.state[KeyFollowers])...)
 	}
 }
 
-// tenure copies what this replica knows of its time as the leader, for package election. The caller must hold
-// Replica.mu.
-func (s *Replica) tenure() election.Tenure {
+// tenure copies what this server knows of its time as the leader, for package election. The caller must hold
+// Server.mu.
+func (s *Server) tenure() election.Tenure {
 	ids := strings.Fields(s.history.state[KeyFollowers])
 	for id := range s.knownServers {
-		if s.isRecentlyKnown(id) { // rule: a replica that was known a moment ago must vouch too
+		if s.isRecentlyKnown(id) { // rule: a server that was known a moment ago must vouch too
 			ids = append(ids, id)
 		}
 	}
@@ -99,21 +99,21 @@ func (s *Replica) tenure() election.Tenure {
 
 // Goodbye is the last message of a stopping follower to its leader. A stopped follower cannot vouch after a loss of
 // data, which would force a pause. So it says in advance what it has seen. Callers only pass it on, as JSON, from
-// Replica.Retire to Reign.Dismiss.
+// Server.Retire to Reign.Dismiss.
 type Goodbye struct {
 	// ID names the follower.
 	ID string `json:"id"`
 	// Leader is the ID of the leader that it follows.
 	Leader string `json:"leader"`
-	// RivalTerm is the newest term in which the follower led, or saw a replica other than Leader lead.
+	// RivalTerm is the newest term in which the follower led, or saw a server other than Leader lead.
 	RivalTerm int64 `json:"rival_term"`
 	// Newest is the term of the newest batch that it has seen.
 	Newest int64 `json:"newest"`
 }
 
 // Retire ends the campaigns of a follower that is about to Close, and returns its goodbye. It does nothing and returns
-// nil if this replica leads, campaigns, or knows no leader.
-func (s *Replica) Retire() *Goodbye {
+// nil if this server leads, campaigns, or knows no leader.
+func (s *Server) Retire() *Goodbye {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.campaigning { // rule: a candidate says no goodbye
@@ -123,14 +123,14 @@ func (s *Replica) Retire() *Goodbye {
 		return nil
 	}
 	s.retired = true
-	rivalTerm := election.RivalTerm(s.cfg.ID, s.commits, election.Vote{Term: s.leader.Term, Replica: s.leader.ID})
+	rivalTerm := election.RivalTerm(s.cfg.ID, s.commits, election.Vote{Term: s.leader.Term, ServerID: s.leader.ID})
 	return &Goodbye{ID: s.cfg.ID, Leader: s.leader.ID, RivalTerm: rivalTerm, Newest: s.newestSeen.Term}
 }
 
 // Dismiss takes a follower's goodbye. From the next commit on, a cold start can skip its pause without that follower's
 // report. Dismiss does nothing if the follower has seen a sign of another leader since this one took over.
 //
-// The goodbye counts only after a commit, because an unknown replica might lead already, and the follower would have
+// The goodbye counts only after a commit, because an unknown server might lead already, and the follower would have
 // been the one to report it. The commit proves that this leader still had the nodes' votes.
 func (reign *Reign) Dismiss(goodbye Goodbye) {
 	s := reign.s
@@ -152,8 +152,8 @@ func (reign *Reign) Dismiss(goodbye Goodbye) {
 }
 
 // noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The caller must hold
-// Replica.mu.
-func (s *Replica) noteCommit(vote Promise, longest time.Duration) {
+// Server.mu.
+func (s *Server) noteCommit(vote Promise, longest time.Duration) {
 	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
 	for i, known := range slices.Backward(s.commits) {
 		if known.Vote == commit.Vote {
@@ -167,7 +167,7 @@ func (s *Replica) noteCommit(vote Promise, longest time.Duration) {
 
 // awaitKnownServers waits for known servers that are slow to find the node, if only their reports are missing. The
 // candidate's heartbeats keep the others from campaigning meanwhile.
-func (s *Replica) awaitKnownServers(ctx context.Context, p Promise, plan election.Plan) {
+func (s *Server) awaitKnownServers(ctx context.Context, p Promise, plan election.Plan) {
 	setBusy := func(vote Promise) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -181,24 +181,24 @@ func (s *Replica) awaitKnownServers(ctx context.Context, p Promise, plan electio
 	})
 }
 
-// SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this replica had
+// SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this server had
 // the whole state in its memory, and the others vouched for it.
 func (reign *Reign) SkippedPause() bool { return reign.loss.skippedPause }
 
-// MergeSkips takes in the recovery events that another replica knows of, and returns all that this replica knows of
+// MergeSkips takes in the recovery events that another server knows of, and returns all that this server knows of
 // now, which are 8 at most. The caller must not change the result.
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
 // If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its reign.
-func (s *Replica) MergeSkips(heard []Skip) []Skip {
+func (s *Server) MergeSkips(heard []Skip) []Skip {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mergeEvents(heard...)
 	return s.recoveryEvents
 }
 
-// mergeEvents is MergeSkips with Replica.mu held.
-func (s *Replica) mergeEvents(heard ...election.RecoveryEvent) {
+// mergeEvents is MergeSkips with Server.mu held.
+func (s *Server) mergeEvents(heard ...election.RecoveryEvent) {
 	s.recoveryEvents = election.MergeEvents(s.recoveryEvents, heard)
 	s.commits = election.RecordHiddenCommits(s.recoveryEvents, s.commits)
 	serves := s.reign != nil && s.reign.leads && !s.reign.resigned
@@ -207,12 +207,12 @@ func (s *Replica) mergeEvents(heard ...election.RecoveryEvent) {
 	}
 }
 
-// MergeSkips is Replica.MergeSkips of the replica that leads.
+// MergeSkips is Server.MergeSkips of the server that leads.
 func (reign *Reign) MergeSkips(heard []Skip) []Skip { return reign.s.MergeSkips(heard) }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
 // of the reign. The next reign then begins with the pause and with empty budgets, whoever leads. The caller must hold
-// Replica.mu.
+// Server.mu.
 func (reign *Reign) pauseLate() {
 	s := reign.s
 	s.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +

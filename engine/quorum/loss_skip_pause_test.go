@@ -14,11 +14,11 @@ import (
 )
 
 // After the nodes have lost data, the election is a "cold start", and grants pause until the lost leases have expired.
-// The last leader may skip that pause if each replica that it knows "vouches", by a report on the nodes, that nobody
+// The last leader may skip that pause if each server that it knows "vouches", by a report on the nodes, that nobody
 // else has led. A wrong skip grants permits twice. SAFETY.md has the steps, under "The skipped pause".
 //
 // A scenario (scenario_test.go) has the nodes a, b and c, in virtual time. Most tests here use only node a, as one
-// Redis whose failover loses the last writes. The replica that starts first leads.
+// Redis whose failover loses the last writes. The server that starts first leads.
 //
 //   - wipe restarts nodes empty. saveNodes returns a function that rolls them back to what they have now.
 //   - Writing ttl(d) stands for granting a lease of d.
@@ -27,7 +27,7 @@ import (
 //   - hold delays one kind of message: "promise" asks for a vote, "check" confirms the vote, and "end" completes the
 //     copy of the winner's state to a node.
 
-// nodeAddress plays the host name of a managed Redis, as one replica resolves it. It leads to the node in primary.
+// nodeAddress plays the host name of a managed Redis, as one server resolves it. It leads to the node in primary.
 type nodeAddress struct {
 	primary atomic.Pointer[quorum.Memory]
 	// left is an old primary from which the address has moved. While it has lost data, its Record.Left is set.
@@ -60,39 +60,39 @@ func (c sharedConn) Promise(ctx context.Context, p quorum.Promise, cluster quoru
 	return markShared(c.Conn.Promise(ctx, p, cluster))
 }
 
-// markShared makes a node in memory look like a Redis, which other replicas may reach at any time.
+// markShared makes a node in memory look like a Redis, which other servers may reach at any time.
 func markShared(record quorum.Record, err error) (quorum.Record, error) {
 	record.Alone = false
 	return record, err
 }
 
-// oneNodeReplica is a replica with one node. In disconnect and hold, that node is always a, wherever the address leads.
-type oneNodeReplica struct {
-	*scriptedReplica
+// oneNodeServer is a server with one node. In disconnect and hold, that node is always a, wherever the address leads.
+type oneNodeServer struct {
+	*scriptedServer
 	address *nodeAddress
 }
 
-// startOnOneNode starts a replica whose only node is a, and gives it the time to lead or to see the leader.
-func (s *scenario) startOnOneNode(name string, options ...func(*quorum.Config)) oneNodeReplica {
+// startOnOneNode starts a server whose only node is a, and gives it the time to lead or to see the leader.
+func (s *scenario) startOnOneNode(name string, options ...func(*quorum.Config)) oneNodeServer {
 	at := new(nodeAddress)
 	at.primary.Store(s.nodes[a])
-	p := s.openReplica(name, quorum.Open, append(options, func(cfg *quorum.Config) {
+	p := s.openServer(name, quorum.Open, append(options, func(cfg *quorum.Config) {
 		cfg.Nodes = []quorum.Node{quorumtest.NewWire(at)}
 	})...)
 	time.Sleep(3 * time.Second)
-	return oneNodeReplica{scriptedReplica: p, address: at}
+	return oneNodeServer{scriptedServer: p, address: at}
 }
 
-// moveTo has the replica's address lead to another node, and reconnects it.
-func (p oneNodeReplica) moveTo(node int) {
+// moveTo has the server's address lead to another node, and reconnects it.
+func (p oneNodeServer) moveTo(node int) {
 	p.disconnect(a)
 	p.address.primary.Store(p.s.nodes[node])
 	p.s.awaitReconnects()
 	p.reconnect(a)
 }
 
-// listFollowers has a leader store which replicas follow it.
-func (p *scriptedReplica) listFollowers(followers ...string) {
+// listFollowers has a leader store which servers follow it.
+func (p *scriptedServer) listFollowers(followers ...string) {
 	p.s.Helper()
 	p.write(quorum.Entry{quorum.KeyFollowers, strings.Join(followers, " ")})
 }
@@ -101,7 +101,7 @@ func (p *scriptedReplica) listFollowers(followers ...string) {
 // lose the lease.
 func (s *scenario) startLeaderAndFollower(
 	options ...func(*quorum.Config),
-) (leader, follower oneNodeReplica, failOver func()) {
+) (leader, follower oneNodeServer, failOver func()) {
 	leader = s.startOnOneNode("leader", options...)
 	follower = s.startOnOneNode("follower", options...)
 	leader.listFollowers("follower")
@@ -117,8 +117,8 @@ func (s *scenario) restartNodes() {
 	rollBack()
 }
 
-// expectSkippedPause waits some seconds, after which the replica want must lead with x=new and without a pause.
-func (s *scenario) expectSkippedPause(want *scriptedReplica) {
+// expectSkippedPause waits some seconds, after which the server want must lead with x=new and without a pause.
+func (s *scenario) expectSkippedPause(want *scriptedServer) {
 	s.Helper()
 	leader := s.expectPause(0)
 	state := leader.lastReign.State()
@@ -133,8 +133,8 @@ func (s *scenario) expectSkippedPause(want *scriptedReplica) {
 	}
 }
 
-// expectPauseAfterLoss waits until all waits for late replicas are over. The leader must then pause for about want.
-func (s *scenario) expectPauseAfterLoss(want time.Duration) *scriptedReplica {
+// expectPauseAfterLoss waits until all waits for late servers are over. The leader must then pause for about want.
+func (s *scenario) expectPauseAfterLoss(want time.Duration) *scriptedServer {
 	s.Helper()
 	time.Sleep(8 * time.Second)
 	leader := s.onlyLeader()
@@ -164,25 +164,25 @@ func TestGrantsGoOnASecondAfterTheOnlyNodeIsBack(t *testing.T) {
 					if !leader.isLeading() || !leader.lastReign.SkippedPause() {
 						s.Fatalf("got no leader 1.5s after the node is back, want the last one: %+v", leader.Nodes())
 					}
-					s.expectSkippedPause(leader.scriptedReplica)
+					s.expectSkippedPause(leader.scriptedServer)
 				}
 			})
 		})
 	}
 }
 
-func TestReplicasWaitFiveSecondsForEachOtherOnOneNode(t *testing.T) {
+func TestServersWaitFiveSecondsForEachOtherOnOneNode(t *testing.T) {
 	for _, slow := range []string{"leader", "follower"} {
 		for late := 500 * time.Millisecond; late < 5*time.Second; late += 700 * time.Millisecond {
 			t.Run(fmt.Sprintf("the %s is %v late", slow, late), func(t *testing.T) {
 				runScenario(t, func(s *scenario) {
 					leader, follower, failOver := s.startLeaderAndFollower()
-					p := map[string]oneNodeReplica{"leader": leader, "follower": follower}[slow]
+					p := map[string]oneNodeServer{"leader": leader, "follower": follower}[slow]
 					p.disconnect(a)
 					failOver()
 					time.Sleep(late)
 					p.reconnect(a)
-					s.expectSkippedPause(leader.scriptedReplica)
+					s.expectSkippedPause(leader.scriptedServer)
 				})
 			})
 		}
@@ -203,12 +203,12 @@ func TestAnEarlyFollowerLeavesTheLeaderItsTimeForALateOne(t *testing.T) {
 		leader.reconnect(a)
 		time.Sleep(4 * time.Second)
 		late.reconnect(a)
-		s.expectSkippedPause(leader.scriptedReplica)
+		s.expectSkippedPause(leader.scriptedServer)
 	})
 }
 
-// The follower's report is the new replica's only sign that the empty node is not a new cluster.
-func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
+// The follower's report is the new server's only sign that the empty node is not a new cluster.
+func TestANewServerWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, _, _ := s.startLeaderAndFollower()
 		leader.disconnect(a)
@@ -216,7 +216,7 @@ func TestANewReplicaWaitsForTheLeaderOfAnEmptyNodeThatHasAReport(t *testing.T) {
 		s.awaitReconnects()
 		s.startOnOneNode("new")
 		leader.reconnect(a)
-		s.expectSkippedPause(leader.scriptedReplica)
+		s.expectSkippedPause(leader.scriptedServer)
 	})
 }
 
@@ -255,8 +255,8 @@ func TestNobodyWaitsForALeaderThatHasStopped(t *testing.T) {
 
 func TestThreeNodesThatLoseTheirDataTogetherNeedNoPause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
-		s.startReplica("follower")
+		leader := s.startServer("leader")
+		s.startServer("follower")
 		leader.listFollowers("follower")
 		leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
 		s.wipe(all...)
@@ -266,23 +266,23 @@ func TestThreeNodesThatLoseTheirDataTogetherNeedNoPause(t *testing.T) {
 }
 
 func TestAPauseIsNotSkippedWithoutEveryCondition(t *testing.T) {
-	for name, breakCondition := range map[string]func(s *scenario, leader, follower oneNodeReplica){
-		"the leader died":   func(_ *scenario, leader, _ oneNodeReplica) { leader.crash() },
-		"the follower died": func(_ *scenario, _, follower oneNodeReplica) { follower.crash() },
+	for name, breakCondition := range map[string]func(s *scenario, leader, follower oneNodeServer){
+		"the leader died":   func(_ *scenario, leader, _ oneNodeServer) { leader.crash() },
+		"the follower died": func(_ *scenario, _, follower oneNodeServer) { follower.crash() },
 		// A former follower must vouch for a minute.
-		"the follower left 50s ago": func(_ *scenario, leader, follower oneNodeReplica) {
+		"the follower left 50s ago": func(_ *scenario, leader, follower oneNodeServer) {
 			follower.crash()
 			leader.listFollowers()
 			time.Sleep(50 * time.Second)
 		},
-		"the outage took over two minutes": func(_ *scenario, leader, follower oneNodeReplica) {
+		"the outage took over two minutes": func(_ *scenario, leader, follower oneNodeServer) {
 			leader.disconnect(a)
 			follower.disconnect(a)
 			time.Sleep(121 * time.Second)
 			leader.allowReconnect(a)
 			follower.allowReconnect(a)
 		},
-		"the follower reports only before the vote": func(_ *scenario, leader, follower oneNodeReplica) {
+		"the follower reports only before the vote": func(_ *scenario, leader, follower oneNodeServer) {
 			leader.hold("promise", a)
 			time.AfterFunc(time.Second, func() {
 				follower.disconnect(a)
@@ -301,14 +301,14 @@ func TestAPauseIsNotSkippedWithoutEveryCondition(t *testing.T) {
 	}
 }
 
-func TestAReplicaThatLeftOverAMinuteAgoNeedNotVouch(t *testing.T) {
+func TestAServerThatLeftOverAMinuteAgoNeedNotVouch(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		follower.crash()
 		leader.listFollowers()
 		time.Sleep(62 * time.Second)
 		failOver()
-		s.expectSkippedPause(leader.scriptedReplica)
+		s.expectSkippedPause(leader.scriptedServer)
 	})
 }
 
@@ -325,7 +325,7 @@ func TestAPredecessorThatFellSilentMustVouch(t *testing.T) {
 	})
 }
 
-// The leader sees the vote for a replica that it never listed, but not the batches that follow.
+// The leader sees the vote for a server that it never listed, but not the batches that follow.
 func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startOnOneNode("leader")
@@ -333,7 +333,7 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 		leader.write(ttl(time.Hour))
 		unlisted := s.startOnOneNode("unlisted")
 
-		// The leader is cut off until the node has voted for the unlisted replica.
+		// The leader is cut off until the node has voted for the unlisted server.
 		unlisted.hold("check", a)
 		leader.disconnect(a)
 		s.awaitVoteFor(unlisted)
@@ -344,7 +344,7 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 		s.awaitReconnects()
 		leader.disconnect(a)
 
-		// The unlisted replica wins and commits, and is then lost together with the data.
+		// The unlisted server wins and commits, and is then lost together with the data.
 		unlisted.deliverHeld("check", a)
 		unlisted.mustCommit(quorum.Entry{"x", "lost"})
 		unlisted.crash()
@@ -356,7 +356,7 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 
 // loseElectionTo has a leader see the node's vote for a rival, which makes that rival one of its known servers. The
 // rival then leads, and the former leader follows it.
-func (p oneNodeReplica) loseElectionTo(rival oneNodeReplica) {
+func (p oneNodeServer) loseElectionTo(rival oneNodeServer) {
 	rival.hold("check", a)
 	p.disconnect(a)
 	p.s.awaitVoteFor(rival)
@@ -369,8 +369,8 @@ func (p oneNodeReplica) loseElectionTo(rival oneNodeReplica) {
 	p.reconnect(a)
 }
 
-func (s *scenario) awaitVoteFor(candidate oneNodeReplica) {
-	for record(s.T, s.nodes[a]).Promised.Replica != candidate.name {
+func (s *scenario) awaitVoteFor(candidate oneNodeServer) {
+	for record(s.T, s.nodes[a]).Promised.ServerID != candidate.name {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -389,15 +389,15 @@ func TestTheWinnerOfAnElectionNeedNotVouchAfterItHasStoppedCleanly(t *testing.T)
 
 		s.wipe(a)
 
-		s.expectSkippedPause(first.scriptedReplica)
+		s.expectSkippedPause(first.scriptedServer)
 	})
 }
 
 // The first leader leads again after its successor has stopped cleanly. The state that it reads does not name the
-// stray replica, which is only cut off. That replica then leads unseen, and is lost together with the data.
-func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
-	for name, strayThenStop := range map[string]func(s *scenario, first, stray oneNodeReplica){
-		"it was a follower": func(s *scenario, first, stray oneNodeReplica) {
+// stray server, which is only cut off. That server then leads unseen, and is lost together with the data.
+func TestAServerThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
+	for name, strayThenStop := range map[string]func(s *scenario, first, stray oneNodeServer){
+		"it was a follower": func(s *scenario, first, stray oneNodeServer) {
 			first.listFollowers("stray")
 			stray.disconnect(a)
 			first.listFollowers()
@@ -405,7 +405,7 @@ func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
 			first.loseElectionTo(successor)
 			successor.Close()
 		},
-		"it has led": func(s *scenario, first, stray oneNodeReplica) {
+		"it has led": func(s *scenario, first, stray oneNodeServer) {
 			first.loseElectionTo(stray)
 			first.disconnect(a)
 			stray.disconnect(a)
@@ -414,7 +414,7 @@ func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
 			successor.Close()
 			first.reconnect(a)
 		},
-		"it campaigns after the stop": func(s *scenario, first, stray oneNodeReplica) {
+		"it campaigns after the stop": func(s *scenario, first, stray oneNodeServer) {
 			first.listFollowers("stray")
 			stray.disconnect(a)
 			first.listFollowers()
@@ -456,7 +456,7 @@ func TestAReplicaThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
 
 func TestARecoveryWithoutANodeAlwaysPauses(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.listFollowers()
 		leader.write(ttl(time.Hour))
 		s.loseAll()         // Node a dies, and the others are wiped.
@@ -490,7 +490,7 @@ func TestASkipThatIsInterruptedByASecondFailoverIsRepeated(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		failOver()
 		leader.reconnect(a)
-		s.expectSkippedPause(leader.scriptedReplica)
+		s.expectSkippedPause(leader.scriptedServer)
 	})
 }
 
@@ -512,7 +512,7 @@ func TestAPauseThatIsInterruptedByASecondFailoverIsNotSkipped(t *testing.T) {
 
 // splitAcrossTwoPrimaries has the follower grant a lease of two hours on node b, while the leader gets a higher term on
 // node a.
-func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeReplica) {
+func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeServer) {
 	leader, follower, _ = s.startLeaderAndFollower()
 	s.nodes[b].Restart(s.nodes[a].Snapshot())
 	follower.moveTo(b)
@@ -529,23 +529,23 @@ func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeReplica) {
 // By its term, the leader's state looks like the newest. In each case, the follower's report or its batches on node b
 // must still reveal that the follower has led.
 func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T) {
-	for name, endSplit := range map[string]func(s *scenario, leader, follower oneNodeReplica){
-		"both reach the new primary's data": func(s *scenario, leader, _ oneNodeReplica) {
+	for name, endSplit := range map[string]func(s *scenario, leader, follower oneNodeServer){
+		"both reach the new primary's data": func(s *scenario, leader, _ oneNodeServer) {
 			s.nodes[b].Restart(s.nodes[b].Snapshot())
 			leader.moveTo(b)
 		},
-		"both reach an empty node": func(s *scenario, leader, _ oneNodeReplica) {
+		"both reach an empty node": func(s *scenario, leader, _ oneNodeServer) {
 			s.wipe(b)
 			leader.moveTo(b)
 		},
-		"only the node tells": func(s *scenario, leader, follower oneNodeReplica) {
+		"only the node tells": func(s *scenario, leader, follower oneNodeServer) {
 			follower.crash()
 			leader.listFollowers()
 			time.Sleep(62 * time.Second) // The dead follower no longer has to vouch.
 			s.nodes[b].Restart(s.nodes[b].Snapshot())
 			leader.moveTo(b)
 		},
-		"the other has since followed on the old primary": func(s *scenario, _, follower oneNodeReplica) {
+		"the other has since followed on the old primary": func(s *scenario, _, follower oneNodeServer) {
 			follower.hold("promise", a)
 			follower.address.primary.Store(s.nodes[a])
 			s.wipe(b)
@@ -571,7 +571,7 @@ func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing
 	runScenario(t, func(s *scenario) {
 		conn, _ := s.nodes[a].Connect(s.Context())
 		format3 := quorum.Cluster{Name: "a single node; format 3"}
-		if _, err := conn.Promise(s.Context(), quorum.Promise{Term: 1, Replica: "old"}, format3); err != nil {
+		if _, err := conn.Promise(s.Context(), quorum.Promise{Term: 1, ServerID: "old"}, format3); err != nil {
 			s.Fatal(err)
 		}
 		leader, successor := s.startOnOneNode("leader"), s.startOnOneNode("successor")
@@ -590,18 +590,18 @@ func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing
 }
 
 // The nodes forget a term and vote in it again. The former leader has written ten batches in that term, so its state
-// looks newer than its successor's. Both replicas campaign only when the test says so.
+// looks newer than its successor's. Both servers campaign only when the test says so.
 func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
-	for name, loseData := range map[string]func(s *scenario, successor *scriptedReplica){
-		"only the successor's batches can tell": func(s *scenario, successor *scriptedReplica) {
+	for name, loseData := range map[string]func(s *scenario, successor *scriptedServer){
+		"only the successor's batches can tell": func(s *scenario, successor *scriptedServer) {
 			successor.crash()
 			s.restartNodes()
 		},
-		"only the successor can tell": func(s *scenario, _ *scriptedReplica) { s.wipe(all...) },
+		"only the successor can tell": func(s *scenario, _ *scriptedServer) { s.wipe(all...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				old := s.openReplica("old", quorum.OpenByHand)
+				old := s.openServer("old", quorum.OpenByHand)
 				old.elect()
 				time.Sleep(1100 * time.Millisecond) // A cold start waits a second for reports.
 				for range 10 {
@@ -610,7 +610,7 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 				old.disconnect(all...)
 				s.wipe(all...)
 				s.term-- // The next election repeats the last term.
-				fresh := s.startManualReplica("fresh")
+				fresh := s.startManualServer("fresh")
 				fresh.Elect(s.Context(), s.term+1)
 				synctest.Wait()
 				fresh.write(ttl(time.Hour))
@@ -634,7 +634,7 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 }
 
 // A cold start clears the leader's list of recent batches, so the leader cannot look up the stranger's batch there. It
-// must still notice that another replica wrote that batch.
+// must still notice that another server wrote that batch.
 func TestAStrangersOldBatchOnANodeCausesThePause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader := s.startOnOneNode("leader")
@@ -644,7 +644,7 @@ func TestAStrangersOldBatchOnANodeCausesThePause(t *testing.T) {
 			leader.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
 		}
 
-		// Meanwhile a replica that the leader never knew commits a batch, and crashes.
+		// Meanwhile a server that the leader never knew commits a batch, and crashes.
 		stranger := s.startOnOneNode("stranger")
 		stranger.write(quorum.Entry{"x", "lost"})
 		stranger.crash()
@@ -653,18 +653,18 @@ func TestAStrangersOldBatchOnANodeCausesThePause(t *testing.T) {
 		// The empty node shows nothing of that, but its old snapshot does.
 		s.wipe(a)
 		leader.reconnect(a)
-		s.expectSkippedPause(leader.scriptedReplica)
+		s.expectSkippedPause(leader.scriptedServer)
 		bringBack()
 		s.expectPauseAfterLoss(time.Hour)
 	})
 }
 
-// skipPauseOverHiddenLoss has a stranger, a replica that the leader never knew, grant a lease of two hours. The
+// skipPauseOverHiddenLoss has a stranger, a server that the leader never knew, grant a lease of two hours. The
 // onlooker follows the stranger and sees that. Both are cut off, the node loses the lease, and the leader skips the
 // pause.
 func (s *scenario) skipPauseOverHiddenLoss(
 	options ...func(*quorum.Config),
-) (leader, follower, stranger, onlooker oneNodeReplica) {
+) (leader, follower, stranger, onlooker oneNodeServer) {
 	leader, follower, failOver := s.startLeaderAndFollower(options...)
 	leader.disconnect(a)
 	follower.disconnect(a)
@@ -676,19 +676,19 @@ func (s *scenario) skipPauseOverHiddenLoss(
 	failOver()
 	leader.reconnect(a)
 	follower.reconnect(a)
-	s.expectSkippedPause(leader.scriptedReplica)
+	s.expectSkippedPause(leader.scriptedServer)
 	return leader, follower, stranger, onlooker
 }
 
-// rejoin has a replica connect to the leader, with which it exchanges the skipped pauses.
-func (p oneNodeReplica) rejoin(leader *scriptedReplica) {
+// rejoin has a server connect to the leader, with which it exchanges the skipped pauses.
+func (p oneNodeServer) rejoin(leader *scriptedServer) {
 	p.reconnect(a)
 	fromLeader := leader.MergeSkips(nil)
 	fromFollower := p.MergeSkips(fromLeader)
 	p.MergeSkips(leader.MergeSkips(fromFollower))
 }
 
-func TestAReplicaThatSawAHiddenLossCausesOnePause(t *testing.T) {
+func TestAServerThatSawAHiddenLossCausesOnePause(t *testing.T) {
 	for _, test := range []struct {
 		name          string
 		followerFirst bool
@@ -703,10 +703,10 @@ func TestAReplicaThatSawAHiddenLossCausesOnePause(t *testing.T) {
 					early, late = late, early
 				}
 
-				early.rejoin(leader.scriptedReplica)
+				early.rejoin(leader.scriptedServer)
 				next := s.expectPauseAfterLoss(2 * time.Hour)
 
-				// Once the operator has ended that pause, neither replica causes another.
+				// Once the operator has ended that pause, neither server causes another.
 				next.lastReign.EndRecoveryPause()
 				early.rejoin(next)
 				late.rejoin(next)
@@ -719,10 +719,10 @@ func TestAReplicaThatSawAHiddenLossCausesOnePause(t *testing.T) {
 func TestAHiddenLossCausesAPauseUnderALaterLeader(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, stranger, _ := s.skipPauseOverHiddenLoss()
-		follower.rejoin(leader.scriptedReplica)
+		follower.rejoin(leader.scriptedServer)
 		leader.crash()
 		s.expectPause(0)
-		stranger.rejoin(follower.scriptedReplica)
+		stranger.rejoin(follower.scriptedServer)
 		s.expectPauseAfterLoss(2 * time.Hour)
 	})
 }
@@ -731,7 +731,7 @@ func TestALatePauseKeepsToTheOperatorsBound(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		boundPause := func(cfg *quorum.Config) { cfg.RecoveryPauseMax = new(time.Minute) }
 		leader, _, stranger, _ := s.skipPauseOverHiddenLoss(boundPause)
-		stranger.rejoin(leader.scriptedReplica)
+		stranger.rejoin(leader.scriptedServer)
 		state := s.expectPause(time.Minute).lastReign.State()
 		if state[quorum.KeyIncomplete] != "" {
 			s.Errorf("got the state %v, want one that keeps its budgets", state)
@@ -743,9 +743,9 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		failOver()
-		s.expectSkippedPause(leader.scriptedReplica)
-		// Each new replica learns of the skip, and must not take the later commits that it sees for a hidden loss.
-		for i, old := range []oneNodeReplica{follower, leader} {
+		s.expectSkippedPause(leader.scriptedServer)
+		// Each new server learns of the skip, and must not take the later commits that it sees for a hidden loss.
+		for i, old := range []oneNodeServer{follower, leader} {
 			old.rejoin(s.onlyLeader())
 			old.Close()
 			old.stopped = true

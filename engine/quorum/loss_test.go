@@ -11,14 +11,14 @@ import (
 	"github.com/permitd/permitd/engine/semaphore"
 )
 
-// These tests are about the pause after most nodes have lost data. Each replica leaves a report with the longest TTL
+// These tests are about the pause after most nodes have lost data. Each server leaves a report with the longest TTL
 // that it saw on those nodes, and a former leader also offers the state in its memory. The candidate of the cold start
 // waits one second for reports, and then pauses grants for the longest TTL. The shared helpers are:
 //
 //   - runScenario gives a test the nodes a, b and c, in virtual time. seedOldValue stores x=old and a TTL of 30 s.
-//   - startReplica waits 3 s, so the first replica leads and later ones follow. openReplica does not wait. A replica
-//     from startManualReplica or OpenByHand polls and reports, but campaigns only when the test calls elect.
-//   - hold delays a replica's calls of one kind until deliverHeld. "check" confirms a vote, and "end" completes a
+//   - startServer waits 3 s, so the first server leads and later ones follow. openServer does not wait. A server
+//     from startManualServer or OpenByHand polls and reports, but campaigns only when the test calls elect.
+//   - hold delays a server's calls of one kind until deliverHeld. "check" confirms a vote, and "end" completes a
 //     reload, which replaces a node's state. reconnect and awaitReconnects take 300 ms, which is enough for a poll.
 
 const week = semaphore.TTLMaxMax
@@ -41,7 +41,7 @@ func (s *scenario) wipe(nodes ...int) {
 }
 
 // expectPause waits 6 s and returns the only leader, whose remaining pause must be want, or up to 6 s less.
-func (s *scenario) expectPause(want time.Duration) *scriptedReplica {
+func (s *scenario) expectPause(want time.Duration) *scriptedServer {
 	s.Helper()
 	const settle = 6 * time.Second
 	time.Sleep(settle)
@@ -52,16 +52,16 @@ func (s *scenario) expectPause(want time.Duration) *scriptedReplica {
 	return leader
 }
 
-func (s *scenario) onlyLeader() *scriptedReplica {
+func (s *scenario) onlyLeader() *scriptedServer {
 	s.Helper()
-	var leaders []*scriptedReplica
-	for _, p := range s.replicas {
+	var leaders []*scriptedServer
+	for _, p := range s.servers {
 		if !p.stopped && p.isLeading() {
 			leaders = append(leaders, p)
 		}
 	}
 	if len(leaders) != 1 {
-		s.Fatalf("%d replicas lead, want 1", len(leaders))
+		s.Fatalf("%d servers lead, want 1", len(leaders))
 	}
 	return leaders[0]
 }
@@ -69,21 +69,21 @@ func (s *scenario) onlyLeader() *scriptedReplica {
 // The leader and the nodes restart together, as in a reboot. Only the follower has seen the lease, and it cannot win
 // without node c. It comes back up to 700 ms late, so that its next poll is still within the candidate's second.
 func TestWhoeverWinsPausesForWhatAFollowerSaw(t *testing.T) {
-	for name, open := range map[string]func(quorum.Config) (*quorum.Replica, error){
+	for name, open := range map[string]func(quorum.Config) (*quorum.Server, error){
 		"campaigns":       quorum.Open,
 		"never campaigns": quorum.OpenByHand,
 	} {
 		for late := time.Duration(0); late < 800*time.Millisecond; late += 100 * time.Millisecond {
 			t.Run(fmt.Sprintf("it %s and is %v late", name, late), func(t *testing.T) {
 				runScenario(t, func(s *scenario) {
-					leader := s.startReplica("leader")
-					follower := s.openReplica("follower", open)
+					leader := s.startServer("leader")
+					follower := s.openServer("follower", open)
 					leader.write(ttl(time.Hour))
 					time.Sleep(time.Second)
 					leader.crash()
 					follower.disconnect(all...)
 					s.wipe(all...)
-					s.openReplica("restarted", quorum.Open)
+					s.openServer("restarted", quorum.Open)
 					time.Sleep(late)
 					follower.reconnect(a, b)
 					if s.expectPause(time.Hour).lastReign.State()[quorum.KeyIncomplete] == "" {
@@ -99,12 +99,12 @@ func TestWhoeverWinsPausesForWhatAFollowerSaw(t *testing.T) {
 func TestAReportCountsUntilTheEndOfTheSecond(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		follower.hold("report", all...)
 		s.wipe(all...)
 		s.awaitReconnects()
 		s.awaitReconnects()
-		fresh := s.openReplica("fresh", quorum.OpenByHand)
+		fresh := s.openServer("fresh", quorum.OpenByHand)
 		time.Sleep(100 * time.Millisecond) // So the last regular poll comes 100 ms before the wait ends.
 		fresh.elect()
 		time.Sleep(999 * time.Millisecond)
@@ -117,8 +117,8 @@ func TestAReportCountsUntilTheEndOfTheSecond(t *testing.T) {
 // again.
 func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
-		follower := s.startManualReplica("follower")
+		leader := s.startServer("leader")
+		follower := s.startManualServer("follower")
 		leader.disconnect(b) // Node b keeps its data, so it takes no reports, but it misses the lease.
 		leader.write(ttl(time.Hour))
 		s.awaitReconnects()
@@ -126,7 +126,7 @@ func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
 		follower.disconnect(c)
 		s.wipe(a, c)
 		s.awaitReconnects()
-		fresh := s.openReplica("fresh", quorum.OpenByHand)
+		fresh := s.openServer("fresh", quorum.OpenByHand)
 		fresh.hold("check", c)
 		fresh.elect()
 		time.Sleep(1100 * time.Millisecond) // The wait is over, and the report on a has been read.
@@ -140,9 +140,9 @@ func TestAReportThatWasReadCountsThoughItsNodeForgetsIt(t *testing.T) {
 
 func TestAFollowerDoesNotReportATTLThatIsNoLongerInUse(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.write(ttl(time.Hour))
-		s.startReplica("follower")
+		s.startServer("follower")
 		leader.write(ttl(time.Minute))
 		time.Sleep(2 * time.Second)
 		leader.crash()
@@ -152,16 +152,16 @@ func TestAFollowerDoesNotReportATTLThatIsNoLongerInUse(t *testing.T) {
 }
 
 // Config.Seed supplies the first state of a new cluster. Only a dead follower's report shows that this one is not new.
-func TestAReportOutlivesItsReplicaAndPreventsASeed(t *testing.T) {
+func TestAReportOutlivesItsServerAndPreventsASeed(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		// The follower sees a state without any lease, in which budgets may have been spent.
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		leader.crash()
 		s.wipe(all...)
 		time.Sleep(time.Second)
 		follower.crash()
-		s.openReplica("restarted", quorum.Open, func(cfg *quorum.Config) {
+		s.openServer("restarted", quorum.Open, func(cfg *quorum.Config) {
 			cfg.Seed = func(context.Context) (map[string]string, error) { return nil, errors.New("it seeds") }
 		})
 		if s.expectPause(0).lastReign.State()[quorum.KeyIncomplete] == "" {
@@ -170,11 +170,11 @@ func TestAReportOutlivesItsReplicaAndPreventsASeed(t *testing.T) {
 	})
 }
 
-// twoLeaders has one replica lead until it is cut off, and its successor grant a lease of an hour. Then the nodes come
-// back empty, and only the first replica reaches them.
-func (s *scenario) twoLeaders() (first, second *scriptedReplica) {
-	first = s.startReplica("first")
-	second = s.startReplica("second")
+// twoLeaders has one server lead until it is cut off, and its successor grant a lease of an hour. Then the nodes come
+// back empty, and only the first server reaches them.
+func (s *scenario) twoLeaders() (first, second *scriptedServer) {
+	first = s.startServer("first")
+	second = s.startServer("second")
 	first.write(quorum.Entry{"x", "old"})
 	first.disconnect(all...)
 	time.Sleep(5 * time.Second)
@@ -211,16 +211,16 @@ func TestTheEarlierOfTwoFormerLeadersPausesForALaterOneThatCannotWin(t *testing.
 	})
 }
 
-// A former leader offers its state, but is slow to campaign. A new replica must leave it an election timeout of 1.5 s,
+// A former leader offers its state, but is slow to campaign. A new server must leave it an election timeout of 1.5 s,
 // or the state is lost. The test looks after 1.4 s, when a cold start that ignored the offer would be over.
-func TestAFreshReplicaLeavesAnOfferedStateItsTime(t *testing.T) {
+func TestAFreshServerLeavesAnOfferedStateItsTime(t *testing.T) {
 	for name, late := range map[string]time.Duration{
 		"offered before it starts": 0,
 		"offered while it waits":   500 * time.Millisecond,
 	} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				old := s.startManualReplica("old")
+				old := s.startManualServer("old")
 				old.elect()
 				old.write(quorum.Entry{"x", "new"}, ttl(time.Hour))
 				old.disconnect(all...)
@@ -229,12 +229,12 @@ func TestAFreshReplicaLeavesAnOfferedStateItsTime(t *testing.T) {
 					old.reconnect(all...)
 				}
 				began := time.Now()
-				fresh := s.openReplica("fresh", quorum.Open)
+				fresh := s.openServer("fresh", quorum.Open)
 				time.Sleep(late)
 				old.reconnect(all...)
 				time.Sleep(1400*time.Millisecond - time.Since(began))
 				if fresh.isLeading() {
-					s.Fatal("the fresh replica leads")
+					s.Fatal("the fresh server leads")
 				}
 				old.elect()
 				s.expectNextLeaderHas("new", all...)
@@ -249,35 +249,35 @@ func TestAFollowerReportsAStateWhoseTermLooksOld(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.term += 1000
 		s.seedOldValue()
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		follower.disconnect(all...)
 		s.wipe(all...)
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.write(ttl(time.Hour))
 		follower.reconnect(all...)
 		leader.crash()
 		s.wipe(all...)
-		s.openReplica("restarted", quorum.Open)
+		s.openServer("restarted", quorum.Open)
 		s.expectPause(time.Hour)
 	})
 }
 
-// A new replica takes the wiped nodes for a new cluster, and crashes when it has filled one. The follower sees that
+// A new server takes the wiped nodes for a new cluster, and crashes when it has filled one. The follower sees that
 // newer state without leases. It was never committed, so the follower must still report the 30 s that it saw before.
 func TestAnUnfinishedColdStartDoesNotMakeAFollowerForget(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		follower.disconnect(all...)
 		s.wipe(all...)
 		s.awaitReconnects()
-		fresh := s.startManualReplica("fresh")
+		fresh := s.startManualServer("fresh")
 		fresh.hold("end", b, c)
 		fresh.elect() // Only a gets its state, which has no pause.
 		fresh.crash()
 		follower.reconnect(a)
 		follower.reconnect(b, c)
-		s.openReplica("next", quorum.Open)
+		s.openServer("next", quorum.Open)
 		s.expectPause(30 * time.Second)
 	})
 }
@@ -285,7 +285,7 @@ func TestAnUnfinishedColdStartDoesNotMakeAFollowerForget(t *testing.T) {
 func TestTheOnlyCurrentNodeCountsThoughItsLastBatchIsUnreadable(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.leaveOneUnreadableNodeCurrent()
-		s.openReplica("next", quorum.Open)
+		s.openServer("next", quorum.Open)
 		s.expectPause(time.Hour)
 	})
 }
@@ -306,7 +306,7 @@ func TestAMoveCountsANodeWhoseLastBatchIsUnreadable(t *testing.T) {
 
 // leaveOneUnreadableNodeCurrent has only c keep a lease of an hour, and makes the number of its last batch unreadable.
 func (s *scenario) leaveOneUnreadableNodeCurrent() {
-	leader := s.startReplica("leader")
+	leader := s.startServer("leader")
 	old := s.nodes[a].Snapshot()
 	leader.write(ttl(time.Hour))
 	leader.crash()
@@ -332,7 +332,7 @@ func TestADamagedNumberPausesForAWeekAtMost(t *testing.T) {
 						node.DeleteKey("checksum")
 						node.Restart(node.Snapshot())
 					}
-					s.openReplica("next", quorum.Open)
+					s.openServer("next", quorum.Open)
 					s.expectPause(week)
 				})
 			})
@@ -342,14 +342,14 @@ func TestADamagedNumberPausesForAWeekAtMost(t *testing.T) {
 
 func TestOneLossCausesOnePause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.startReplica("first").write(ttl(time.Minute))
-		s.startReplica("second")
+		s.startServer("first").write(ttl(time.Minute))
+		s.startServer("second")
 		s.wipe(all...)
 		leader := s.expectPause(time.Minute)
 		end := time.Now().Add(pauseOf(leader.lastReign))
 		for i := range 9 { // A node and the leader restart each time, during the pause and after it.
 			s.wipe(i % 3)
-			s.startReplica(fmt.Sprint("r", i))
+			s.startServer(fmt.Sprint("r", i))
 			leader.Close()
 			leader.stopped = true
 			leader = s.expectPause(max(0, time.Until(end)))
@@ -359,8 +359,8 @@ func TestOneLossCausesOnePause(t *testing.T) {
 
 func TestRebuildingTheNodesOneAtATimeCausesNoPause(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		s.startReplica("leader").write(ttl(time.Hour))
-		s.startReplica("follower")
+		s.startServer("leader").write(ttl(time.Hour))
+		s.startServer("follower")
 		for _, n := range all {
 			s.wipe(n)
 			s.expectPause(0)
@@ -368,18 +368,18 @@ func TestRebuildingTheNodesOneAtATimeCausesNoPause(t *testing.T) {
 	})
 }
 
-func TestStoppingAllReplicasAndEmptyingTheNodesStartsAfresh(t *testing.T) {
+func TestStoppingAllServersAndEmptyingTheNodesStartsAfresh(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startReplica("leader")
+		leader := s.startServer("leader")
 		leader.write(ttl(time.Hour))
-		follower := s.startReplica("follower")
+		follower := s.startServer("follower")
 		s.wipe(a, b)
-		s.awaitReconnects() // Both replicas leave their reports.
+		s.awaitReconnects() // Both servers leave their reports.
 		leader.crash()
 		follower.crash()
 		s.wipe(all...)
-		s.openReplica("first", quorum.Open)
-		s.openReplica("second", quorum.Open)
+		s.openServer("first", quorum.Open)
+		s.openServer("second", quorum.Open)
 		state := s.expectPause(0).lastReign.State()
 		if state[quorum.KeyIncomplete] != "" || state[quorum.KeyLongest] != "" {
 			s.Errorf("the state is %v", state)
@@ -391,7 +391,7 @@ func TestStoppingAllReplicasAndEmptyingTheNodesStartsAfresh(t *testing.T) {
 func TestAFirstStartTakesASecondAndFourRoundTrips(t *testing.T) {
 	const roundTrip = 30 * time.Millisecond
 	runScenario(t, func(s *scenario) {
-		p := s.openReplica("first", quorum.OpenByHand)
+		p := s.openServer("first", quorum.OpenByHand)
 		for _, wire := range p.wires {
 			wire.Set(func(_ context.Context, _ string, deliver func() error) error {
 				time.Sleep(roundTrip)

@@ -11,12 +11,12 @@ import (
 )
 
 // The model check (model_test.go) visits millions of worlds, which are states of the whole cluster. They are made of
-// far fewer states of replicas and of nodes, and a step involves one replica and one node at most. So this file numbers
-// those states, and has a driver run the real Replica only once for each step and pair of states.
+// far fewer states of servers and of nodes, and a step involves one server and one node at most. So this file numbers
+// those states, and has a driver run the real Server only once for each step and pair of states.
 
 type (
-	replicaID int32 // replicaID is an index of cache.replicaStates.
-	nodeID    int32 // nodeID is an index of cache.nodeStates.
+	serverID int32 // serverID is an index of cache.serverStates.
+	nodeID   int32 // nodeID is an index of cache.nodeStates.
 )
 
 // nodeState is a saved state of a Memory.
@@ -31,16 +31,16 @@ type nodeState struct {
 // input is all that the result of a step depends on.
 type input struct {
 	step    step
-	replica replicaID
-	node    nodeID    // node is set if the step calls a node.
-	broken  bool      // broken is set if the connection to that node has ended.
-	speaker replicaID // speaker is the replica that tells of its known losses and pauses, in the step hearEvents.
+	server  serverID
+	node    nodeID   // node is set if the step calls a node.
+	broken  bool     // broken is set if the connection to that node has ended.
+	speaker serverID // speaker is the server that tells of its known losses and pauses, in the step hearEvents.
 }
 
 type output struct {
-	replica replicaID
-	node    nodeID
-	event   event
+	server serverID
+	node   nodeID
+	event  event
 }
 
 // nodeLoss is a node that is emptied, or that restarts from a snapshot.
@@ -56,29 +56,29 @@ type cache struct {
 	drivers []*driver
 	memory  *Memory // memory plays each node in turn.
 
-	replicaStates []*replicaState
-	replicaIDs    map[replicaHashes]replicaID
-	nodeStates    []nodeState
-	nodeIDs       map[uint64]nodeID
-	outputs       map[input]output
-	afterLoss     map[nodeLoss]nodeID
+	serverStates []*serverState
+	serverIDs    map[serverHashes]serverID
+	nodeStates   []nodeState
+	nodeIDs      map[uint64]nodeID
+	outputs      map[input]output
+	afterLoss    map[nodeLoss]nodeID
 }
 
 func newCache(t *testing.T, b bounds) *cache {
 	ignored := append([]string{"notes.queued"}, ignoredFields...) // driver.hashes covers the queued calls.
-	l, err := newLayout(ignored, reflect.TypeFor[Replica](), reflect.TypeFor[Memory](), reflect.TypeFor[notes]())
+	l, err := newLayout(ignored, reflect.TypeFor[Server](), reflect.TypeFor[Memory](), reflect.TypeFor[notes]())
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &cache{
-		layout:     l,
-		memory:     NewMemory("any"),
-		replicaIDs: map[replicaHashes]replicaID{},
-		nodeIDs:    map[uint64]nodeID{},
-		outputs:    map[input]output{},
-		afterLoss:  map[nodeLoss]nodeID{},
+		layout:    l,
+		memory:    NewMemory("any"),
+		serverIDs: map[serverHashes]serverID{},
+		nodeIDs:   map[uint64]nodeID{},
+		outputs:   map[input]output{},
+		afterLoss: map[nodeLoss]nodeID{},
 	}
-	for i := range b.replicas {
+	for i := range b.servers {
 		d, stop, err := newDriver(i, int(b.nodes), l)
 		if err != nil {
 			t.Fatal(err)
@@ -89,24 +89,24 @@ func newCache(t *testing.T, b bounds) *cache {
 	return c
 }
 
-// run returns the result of a step of a replica.
+// run returns the result of a step of a server.
 func (c *cache) run(in input) output {
 	out, known := c.outputs[in]
 	if known {
 		return out
 	}
-	d := c.drivers[in.step.replica]
-	d.restore(c.replicaStates[in.replica])
+	d := c.drivers[in.step.server]
+	d.restore(c.serverStates[in.server])
 	switch a := in.step.action; {
 	case a.callsNode():
 		out.event = c.callNode(d, in)
 		out.node = c.saveNode()
 	case a == hearEvents:
-		out.event = d.hear(c.replicaStates[in.speaker].recoveries)
+		out.event = d.hear(c.serverStates[in.speaker].recoveries)
 	default:
 		d.do(in.step)
 	}
-	out.replica = c.saveReplica(d)
+	out.server = c.saveServer(d)
 	c.outputs[in] = out
 	return out
 }
@@ -114,7 +114,7 @@ func (c *cache) run(in input) output {
 func (c *cache) callNode(d *driver, in input) event {
 	node := &c.nodeStates[in.node]
 	node.saved.restore()
-	// A second connection keeps the node from telling the replica that it is alone. Memory returns no errors.
+	// A second connection keeps the node from telling the server that it is alone. Memory returns no errors.
 	other, _ := c.memory.Connect(context.Background())
 	defer func() { _ = other.Close() }()
 	conn, _ := c.memory.Connect(context.Background())
@@ -150,16 +150,16 @@ func (c *cache) lose(loss nodeLoss) nodeID {
 	return id
 }
 
-// saveReplica returns the ID of the driver's present state.
-func (c *cache) saveReplica(d *driver) replicaID {
+// saveServer returns the ID of the driver's present state.
+func (c *cache) saveServer(d *driver) serverID {
 	d.clearLeftovers()
 	hashes := d.hashes()
 	hashes.rest = combine(hashes.rest, uint64(d.index))
-	id, known := c.replicaIDs[hashes]
+	id, known := c.serverIDs[hashes]
 	if !known {
-		id = replicaID(len(c.replicaStates))
-		c.replicaIDs[hashes] = id
-		c.replicaStates = append(c.replicaStates, d.save(hashes))
+		id = serverID(len(c.serverStates))
+		c.serverIDs[hashes] = id
+		c.serverStates = append(c.serverStates, d.save(hashes))
 	}
 	return id
 }

@@ -19,22 +19,22 @@ var neededRules = map[string]string{
 	"a cold start needs all nodes":                                         "three nodes and a cold start",
 	"all voters still hold their vote":                                     "three nodes and two elections",
 	"no grants for a while after a cold start":                             "one node and a late pause",
-	"every replica reports to the nodes that lost data":                    "one node and a cold start",
+	"every server reports to the nodes that lost data":                     "one node and a cold start",
 	"a cold start reads the reports at the end of its second":              "one node and a cold start",
 	"a leader has seen its own batches, also those that no poll has shown": "one node and a cold start",
 	"each known server vouches on a quorum of the nodes":                   "one node and a restart from a snapshot",
 	"a hidden loss causes a pause":                                         "one node and a late pause",
-	"a replica reports a loss that it has missed":                          "one node and a late pause",
+	"a server reports a loss that it has missed":                           "one node and a late pause",
 
 	"a node that is out joins before the votes are confirmed or not at all": "three nodes and two elections",
 
-	"a cold start stores the longest TTL": "one node and a third replica between two losses",
+	"a cold start stores the longest TTL": "one node and a third server between two losses",
 
 	"a node that has saved since the stop saves again": "one node and clean stops",
 }
 
 // skipConfirmation counts each vote as confirmed without asking the node. The rule's own condition is in
-// Replica.campaign, which the model check does not run. MUTANT is true while the mutant is switched on.
+// Server.campaign, which the model check does not run. MUTANT is true while the mutant is switched on.
 var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",

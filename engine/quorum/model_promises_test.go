@@ -6,7 +6,7 @@ package quorum
 // leader may grant a lease of an hour, once, at any moment. From its commit on, every leader that lacks the lease tries
 // in every world to grant its permit again. That must never be committed.
 //
-// The manual makes one exception. Say A grants the lease and is cut off, the nodes are emptied, and the new replica B
+// The manual makes one exception. Say A grants the lease and is cut off, the nodes are emptied, and the new server B
 // is elected. Nobody has reported the lease, so B is excused. When A comes back, B must begin a late pause.
 
 const (
@@ -15,7 +15,7 @@ const (
 	promiseToOwe   = "a cold start that keeps the budgets has every committed charge"
 )
 
-// duties is what the cluster owes the holder of the lease, by web/docs/guarantees.md. No replica can read it.
+// duties is what the cluster owes the holder of the lease, by web/docs/guarantees.md. No server can read it.
 type duties struct {
 	// leaseWritten is set once a leader has made the batch with the lease.
 	leaseWritten bool
@@ -23,41 +23,41 @@ type duties struct {
 	quorumLost bool
 	// excused is set while the manual's exception holds: no server has reported the forgotten lease.
 	excused bool
-	// owesLatePause is set if the excuse ends when the replica that granted the lease comes back.
+	// owesLatePause is set if the excuse ends when the server that granted the lease comes back.
 	owesLatePause bool
 	// forgotCharge is set once a cold start has kept the budgets, although it lacks the lease.
 	forgotCharge bool
-	// reported[candidate][other] has the nodes that the other replica, which knew of the lease, has polled during the
+	// reported[candidate][other] has the nodes that the other server, which knew of the lease, has polled during the
 	// second that the candidate waits for reports.
-	reported [replicasMax][replicasMax]nodeSet
+	reported [serversMax][serversMax]nodeSet
 }
 
 // updateDuties records how the step s, which caused the event e, changes what the cluster owes.
 func (m *model) updateDuties(w *world, s step, e event) {
 	d := &w.duties
-	r := m.replica(w, s.replica)
+	r := m.server(w, s.server)
 	switch s.action {
 	case grant:
 		d.leaseWritten = true
 	case emptyNodes, restartNodes:
 		d.quorumLost = d.quorumLost || !m.isQuorum(m.intactNodes(w))
 	case poll:
-		for candidate := range m.replicas {
-			waits := candidate != s.replica && m.replica(w, candidate).stage == awaitingReports
+		for candidate := range m.servers {
+			waits := candidate != s.server && m.server(w, candidate).stage == awaitingReports
 			if waits && r.sawLease && r.connected.has(s.node) {
-				d.reported[candidate][s.replica].add(s.node)
+				d.reported[candidate][s.server].add(s.node)
 			}
 		}
 	case campaign:
-		d.reported[s.replica] = [replicasMax]nodeSet{}
+		d.reported[s.server] = [serversMax]nodeSet{}
 	case takeOver:
 		if e == keptBudgets && m.leaseIsCommitted(w) && !r.hasLease {
 			d.forgotCharge = true
 		}
 		if e != noEvent && e != failover && d.quorumLost {
-			m.judgeColdStart(w, s.replica, e)
+			m.judgeColdStart(w, s.server, e)
 		}
-		d.reported[s.replica] = [replicasMax]nodeSet{}
+		d.reported[s.server] = [serversMax]nodeSet{}
 	case comeBack:
 		if r.grantedLease {
 			d.excused = false
@@ -73,7 +73,7 @@ func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
 		d.excused = true
 		d.owesLatePause = true
 	}
-	// If the nodes kept older data, a replica that comes back need not notice the loss.
+	// If the nodes kept older data, a server that comes back need not notice the loss.
 	if e == coldStart || e == keptBudgets {
 		d.owesLatePause = false
 	}
@@ -81,31 +81,31 @@ func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
 
 // mustKnowOfLease reports whether a candidate that has just made a cold start has no excuse for forgetting the lease.
 func (m *model) mustKnowOfLease(w *world, candidate uint8, e event) bool {
-	r := m.replica(w, candidate)
+	r := m.server(w, candidate)
 	if r.sawLease || r.hasLease || r.pauses {
 		return true
 	}
-	for other := range m.replicas {
+	for other := range m.servers {
 		if m.isQuorum(w.duties.reported[candidate][other]) {
 			return true
 		}
 	}
 	// A has listed B as its follower. So A may not skip the pause without B's report, however late B is.
 	const a, b = 0, 1
-	return e == skippedPause && m.follower && candidate == a && m.replica(w, b).grantedLease
+	return e == skippedPause && m.follower && candidate == a && m.server(w, b).grantedLease
 }
 
 func (m *model) leaseIsCommitted(w *world) bool {
-	for i := range m.replicas {
-		if m.replica(w, i).grantedLease {
+	for i := range m.servers {
+		if m.server(w, i).grantedLease {
 			return true
 		}
 	}
 	return false
 }
 
-// respectsLease reports whether the reign of a replica leaves the permit to the holder of the lease.
-func respectsLease(w *world, r *replicaState) bool {
+// respectsLease reports whether the reign of a server leaves the permit to the holder of the lease.
+func respectsLease(w *world, r *serverState) bool {
 	return r.hasLease || (w.duties.quorumLost && r.pauses)
 }
 
@@ -117,8 +117,8 @@ func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
 	if !m.leaseIsCommitted(w) || w.duties.excused {
 		return "", 0
 	}
-	for i := range m.replicas {
-		r := m.replica(w, i)
+	for i := range m.servers {
+		r := m.server(w, i)
 		if !r.serves || respectsLease(w, r) || !m.canGrantAgain(*w, i) {
 			continue
 		}
@@ -133,11 +133,11 @@ func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
 // canGrantAgain lets a leader write a second lease to all nodes, in a copy of the world, and reports whether that is
 // committed.
 func (m *model) canGrantAgain(w world, leader uint8) bool {
-	m.runReplica(&w, step{action: grantAgain, replica: leader})
+	m.runServer(&w, step{action: grantAgain, server: leader})
 	for n := range m.nodes {
-		m.runReplica(&w, step{action: write, replica: leader, node: n})
+		m.runServer(&w, step{action: write, server: leader, node: n})
 	}
-	return m.replica(&w, leader).grantedAgain
+	return m.server(&w, leader).grantedAgain
 }
 
 // isSettled reports that no later world can break a promise, so the search need not go on. Either the loss is excused
@@ -154,8 +154,8 @@ func (m *model) isSettled(w *world) bool {
 		return false
 	}
 	reigns, unaware := 0, 0
-	for i := range m.replicas {
-		r := m.replica(w, i)
+	for i := range m.servers {
+		r := m.server(w, i)
 		if r.reignTerm == 0 {
 			continue
 		}

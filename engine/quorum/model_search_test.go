@@ -13,8 +13,8 @@ import (
 
 // A case that exceeds one of these numbers fails, before it takes too much memory.
 const (
-	worldsMax        = 20_000_000
-	replicaStatesMax = 300_000
+	worldsMax       = 20_000_000
+	serverStatesMax = 300_000
 )
 
 // arrival is how the search first came to a world. Worlds are numbered in that order, from 0 for the start.
@@ -50,10 +50,10 @@ func (m *model) search() (worlds int, err error) {
 				return len(seen), fmt.Errorf("broken promise: %s\n%s", promise, m.narrate(start, stepsToLast(arrivals)))
 			}
 		}
-		if len(seen) > worldsMax || len(m.replicaStates) > replicaStatesMax {
-			return len(seen), fmt.Errorf("the search gave up at %d states of the cluster and %d of its replicas: "+
+		if len(seen) > worldsMax || len(m.serverStates) > serverStatesMax {
+			return len(seen), fmt.Errorf("the search gave up at %d states of the cluster and %d of its servers: "+
 				"narrow the bounds, or see whether a new field belongs in ignoredFields",
-				len(seen), len(m.replicaStates))
+				len(seen), len(m.serverStates))
 		}
 		queue = queue[1:]
 	}
@@ -72,7 +72,7 @@ func stepsToLast(arrivals []arrival) (steps []step) {
 // narrate puts a history that breaks a promise into words. It counts the terms from 1.
 func (m *model) narrate(w world, steps []step) string {
 	termZero := m.highestTerm(&w) - 1
-	lines := []string{"A leads in term 1, and no other replica has started."}
+	lines := []string{"A leads in term 1, and no other server has started."}
 	if m.follower {
 		lines[0] = "A leads in term 1, and B follows."
 	}
@@ -89,7 +89,7 @@ func (m *model) narrate(w world, steps []step) string {
 		lines = append(lines, line)
 	}
 	if promise, leader := m.brokenPromise(&w); promise != promiseToOwe {
-		lines = append(lines, replicaName(leader)+" lacks the lease, grants its permit again, and commits that.")
+		lines = append(lines, serverName(leader)+" lacks the lease, grants its permit again, and commits that.")
 	}
 	var text strings.Builder
 	for i, line := range lines {
@@ -100,8 +100,8 @@ func (m *model) narrate(w world, steps []step) string {
 
 // describe puts a step into words. It subtracts termZero from each term, since real terms are as large as Unix times.
 func (m *model) describe(before, after *world, s step, termZero int64) string {
-	name := replicaName(s.replica)
-	r := m.replica(after, s.replica)
+	name := serverName(s.server)
+	r := m.server(after, s.server)
 	switch s.action {
 	case campaign:
 		return fmt.Sprintf("%s campaigns in term %d.", name, r.campaignTerm-termZero)
@@ -121,7 +121,7 @@ func (m *model) describe(before, after *world, s step, termZero int64) string {
 	case grant:
 		return name + " makes a batch with a lease of an hour."
 	case comeBack:
-		return fmt.Sprintf("%s finds the leader %s, and they exchange recovery events.", name, replicaName(s.leader))
+		return fmt.Sprintf("%s finds the leader %s, and they exchange recovery events.", name, serverName(s.leader))
 	case takeSnapshots:
 		return "The nodes save snapshots."
 	case emptyNodes:
@@ -134,7 +134,7 @@ func (m *model) describe(before, after *world, s step, termZero int64) string {
 
 // describeCall is describe for a step that calls a node.
 func (m *model) describeCall(before, after *world, s step, termZero int64) string {
-	was, is := m.replica(before, s.replica), m.replica(after, s.replica)
+	was, is := m.server(before, s.server), m.server(after, s.server)
 	old, record := m.node(before, s.node).record, m.node(after, s.node).record
 	node := "node " + nodeName(s.node)
 	if !old.Remembers {
@@ -172,7 +172,7 @@ func (m *model) describeCall(before, after *world, s step, termZero int64) strin
 	if was.connected.has(s.node) && !is.connected.has(s.node) {
 		text = "calls " + node + " in vain, and loses its connection"
 	}
-	return replicaName(s.replica) + " " + text + "."
+	return serverName(s.server) + " " + text + "."
 }
 
 func (m *model) nodeNames(nodes nodeSet) string {

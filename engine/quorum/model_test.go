@@ -11,9 +11,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// The model check tries every order of the steps of real replicas and nodes. It is a bounded check, and no proof.
-// modelCases has the bounds: up to three nodes, three replicas, two elections after the first, two losses of data, and
-// one lease. Any replica may campaign at any moment, and one that takes no more steps has crashed or is cut off.
+// The model check tries every order of the steps of real servers and nodes. It is a bounded check, and no proof.
+// modelCases has the bounds: up to three nodes, three servers, two elections after the first, two losses of data, and
+// one lease. Any server may campaign at any moment, and one that takes no more steps has crashed or is cut off.
 // Three promises must hold. The lease survives while a quorum keeps its data, and otherwise grants pause for its TTL.
 // And a cold start that keeps the budgets has the lease, which also stands for a charge of a quota.
 //
@@ -22,13 +22,13 @@ import (
 //   - Time. It stands still, so no lease, pause or known server expires. The clocks of the nodes agree.
 //   - Lost answers. A call that has changed a node is always answered, and a connection ends only by an error or a
 //     restart. A poll with its report is one step, and so is a whole reload.
-//   - Replica.campaign itself. The check has a copy of its order, in which checking the confirmations and reading the
-//     state are one step, and which skips Replica.awaitKnownServers.
+//   - Server.campaign itself. The check has a copy of its order, in which checking the confirmations and reading the
+//     state are one step, and which skips Server.awaitKnownServers.
 //   - Saves that take time or fail, and the floor of the pause, which is too short for the lease.
-//   - DNS, and so a node whose address leads to two servers.
+//   - DNS, and so a node whose address leads to two Redis servers.
 //   - Damage to a stored state, and nodes that are declared durable.
 //   - Lua. The nodes are of the kind Memory, which nodetest holds to the same rules as Redis.
-//   - The cold start of a replica that is alone on its nodes, which waits for no reports.
+//   - The cold start of a server that is alone on its nodes, which waits for no reports.
 //   - What operators do, such as giving up a node or rotating the secret, and the goodbyes of followers.
 //
 // It takes two states for the same if their hashes of 64 bits are equal, or if only the order of their nodes differs.
@@ -38,29 +38,29 @@ import (
 //
 //   - model_promises_test.go has what must hold, and the exceptions of the manual.
 //   - model_world_test.go has the steps that can happen.
-//   - model_replica_test.go lets the real code take them.
+//   - model_server_test.go lets the real code take them.
 //   - model_search_test.go tries them all, and tells the history that breaks a promise.
 //   - model_cache_test.go and model_state_test.go save states and recognise them.
 //   - model_mutants_test.go takes rules out of the protocol, and sees the search fail.
 
-// bounds limits what can happen. The replicas are A, B and C. Each case begins when A has been elected on empty nodes.
+// bounds limits what can happen. The servers are A, B and C. Each case begins when A has been elected on empty nodes.
 type bounds struct {
-	nodes    uint8
-	replicas uint8
-	// follower lets B begin as a follower that A has listed. All other replicas are new, and unknown to A.
+	nodes   uint8
+	servers uint8
+	// follower lets B begin as a follower that A has listed. All other servers are new, and unknown to A.
 	// No other leader lists its followers, so only A can skip a pause.
 	follower bool
 
-	// elections limits the elections after A's first one, and electionsEach limits them for each replica.
+	// elections limits the elections after A's first one, and electionsEach limits them for each server.
 	elections     uint8
 	electionsEach uint8
 	// stepDowns lets a leader step down during an election of its own.
 	stepDowns bool
 	// polls limits the polls on open connections. Each new connection begins with a poll that does not count.
 	polls uint8
-	// pollsOnlyToReport allows such polls only while another replica's cold start waits for reports of lost leases.
+	// pollsOnlyToReport allows such polls only while another server's cold start waits for reports of lost leases.
 	pollsOnlyToReport bool
-	// comebacks lets a replica connect to the leader after a loss that nobody has reported.
+	// comebacks lets a server connect to the leader after a loss that nobody has reported.
 	comebacks bool
 
 	// losses counts how often nodes lose data. Each loss hits any set of nodes at once.
@@ -86,7 +86,7 @@ var modelCases = []struct {
 	{
 		name: "three nodes and two elections",
 		bounds: bounds{
-			nodes: 3, replicas: 2, follower: true, elections: 2, electionsEach: 1, losses: 1, quorumKeepsData: true,
+			nodes: 3, servers: 2, follower: true, elections: 2, electionsEach: 1, losses: 1, quorumKeepsData: true,
 		},
 		reaches: []event{failover},
 		alone:   true,
@@ -94,7 +94,7 @@ var modelCases = []struct {
 	{
 		name: "three nodes and a cold start",
 		bounds: bounds{
-			nodes: 3, replicas: 2, follower: true, elections: 1, electionsEach: 1, polls: 3, pollsOnlyToReport: true,
+			nodes: 3, servers: 2, follower: true, elections: 1, electionsEach: 1, polls: 3, pollsOnlyToReport: true,
 			losses: 1,
 		},
 		reaches: []event{failover, coldStart, skippedPause},
@@ -102,7 +102,7 @@ var modelCases = []struct {
 	{
 		name: "one node and a cold start",
 		bounds: bounds{
-			nodes: 1, replicas: 2, follower: true, elections: 1, electionsEach: 1, stepDowns: true, polls: unlimited,
+			nodes: 1, servers: 2, follower: true, elections: 1, electionsEach: 1, stepDowns: true, polls: unlimited,
 			losses: 1,
 		},
 		reaches: []event{failover, coldStart, skippedPause},
@@ -110,7 +110,7 @@ var modelCases = []struct {
 	{
 		name: "one node and a skipped pause",
 		bounds: bounds{
-			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 2, stepDowns: true, polls: unlimited,
+			nodes: 1, servers: 2, follower: true, elections: 2, electionsEach: 2, stepDowns: true, polls: unlimited,
 			losses: 1,
 		},
 		reaches: []event{failover, coldStart, skippedPause},
@@ -118,43 +118,43 @@ var modelCases = []struct {
 	{
 		name: "one node and two losses",
 		bounds: bounds{
-			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 2,
+			nodes: 1, servers: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 2,
 		},
 		reaches: []event{coldStart, skippedPause},
 	},
 	{
 		name: "one node and a late pause",
 		bounds: bounds{
-			nodes: 1, replicas: 2, elections: 2, electionsEach: 1, polls: unlimited, comebacks: true, losses: 1,
+			nodes: 1, servers: 2, elections: 2, electionsEach: 1, polls: unlimited, comebacks: true, losses: 1,
 		},
 		reaches: []event{firstStart, skippedPause, latePause},
 	},
 	{
 		name: "one node and a restart from a snapshot",
 		bounds: bounds{
-			nodes: 1, replicas: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1, restarts: true,
+			nodes: 1, servers: 2, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1, restarts: true,
 		},
 		reaches: []event{restartFromSnapshot, coldStart, skippedPause},
 	},
 	{
-		name: "one node and three replicas",
+		name: "one node and three servers",
 		bounds: bounds{
-			nodes: 1, replicas: 3, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1,
+			nodes: 1, servers: 3, follower: true, elections: 2, electionsEach: 1, polls: 2, losses: 1,
 		},
 		reaches: []event{firstStart, coldStart, skippedPause},
 	},
 	{
-		// After the first loss, the third replica can learn of the lease only from the TTL that the cold start stores.
-		name: "one node and a third replica between two losses",
+		// After the first loss, the third server can learn of the lease only from the TTL that the cold start stores.
+		name: "one node and a third server between two losses",
 		bounds: bounds{
-			nodes: 1, replicas: 3, follower: true, elections: 2, electionsEach: 1, polls: 1, losses: 2,
+			nodes: 1, servers: 3, follower: true, elections: 2, electionsEach: 1, polls: 1, losses: 2,
 		},
 		reaches: []event{firstStart, coldStart, skippedPause},
 	},
 	{
 		name: "one node and clean stops",
 		bounds: bounds{
-			nodes: 1, replicas: 3, elections: 2, electionsEach: 1, polls: 1, losses: 1, stops: 1,
+			nodes: 1, servers: 3, elections: 2, electionsEach: 1, polls: 1, losses: 1, stops: 1,
 		},
 		reaches: []event{failover, coldStart, keptBudgets},
 	},
@@ -185,8 +185,8 @@ func TestModel(t *testing.T) {
 				if passed := time.Since(began); passed != 0 {
 					t.Errorf("%v passed during the search, want time to stand still: a step has waited", passed)
 				}
-				t.Logf("the promises hold in all %d states (%d states of replicas, %d steps of the real code)",
-					worlds, len(m.replicaStates), len(m.outputs))
+				t.Logf("the promises hold in all %d states (%d states of servers, %d steps of the real code)",
+					worlds, len(m.serverStates), len(m.outputs))
 			})
 		})
 	}

@@ -5,14 +5,14 @@ package quorum
 import "math/bits"
 
 // For the model check (model_test.go), this file defines a world, which is a state of the whole cluster, and the steps
-// that lead from one world to the next. The replicas are A, B and C, and they grant a single lease.
+// that lead from one world to the next. The servers are A, B and C, and they grant a single lease.
 
 const (
-	nodesMax    = 3
-	replicasMax = 3
+	nodesMax   = 3
+	serversMax = 3
 )
 
-func replicaName(i uint8) string { return string(rune('A' + i)) }
+func serverName(i uint8) string { return string(rune('A' + i)) }
 
 func nodeName(i uint8) string { return string(rune('1' + i)) }
 
@@ -27,23 +27,23 @@ func (s *nodeSet) add(n uint8)     { *s |= 1 << n }
 type action uint8
 
 const (
-	// A replica calls a node.
+	// A server calls a node.
 	poll action = iota + 1
 	getVote
 	getConfirmation
 	takeOver
 	write
 
-	// A replica acts by itself.
+	// A server acts by itself.
 	campaign
 	countVotes
-	endWait // A candidate stops waiting for the other replicas' reports of lost leases.
+	endWait // A candidate stops waiting for the other servers' reports of lost leases.
 	stepDown
 	stopCleanly
 	grant
 	grantAgain // A leader grants the lease's permit a second time, which must never commit.
 
-	// A replica comes back to the leader. As a part of that, each hears the recovery events of the other.
+	// A server comes back to the leader. As a part of that, each hears the recovery events of the other.
 	comeBack
 	hearEvents
 
@@ -57,9 +57,9 @@ func (a action) callsNode() bool { return a <= write }
 
 type step struct {
 	action  action
-	replica uint8
+	server  uint8
 	node    uint8   // node is the one that is called.
-	leader  uint8   // leader is the replica that comeBack finds.
+	leader  uint8   // leader is the server that comeBack finds.
 	nodes   nodeSet // nodes are those that lose data.
 	minTerm int32   // minTerm is the least term for campaign.
 }
@@ -93,23 +93,23 @@ func (e event) String() string {
 
 // world is a state of the cluster.
 type world struct {
-	replicas [replicasMax]replicaID
-	nodes    [nodesMax]nodeID
-	// broken has each replica's connections that a restart has ended, until the replica notices.
-	broken [replicasMax]nodeSet
+	servers [serversMax]serverID
+	nodes   [nodesMax]nodeID
+	// broken has each server's connections that a restart has ended, until the server notices.
+	broken [serversMax]nodeSet
 
 	snapshots    [nodesMax]nodeID
 	hasSnapshots bool
 
 	// These count the steps that the bounds limit.
-	campaigns [replicasMax]uint8
+	campaigns [serversMax]uint8
 	losses    uint8
 	polls     uint8
 	stops     uint8
 
-	// Nobody else can see that a replica has ended its wait or made a batch. So that step may as well come right before
-	// the replica's next one, and the search tries no other order. While hasTurn is set, turn is the index of the
-	// only replica that may take a step.
+	// Nobody else can see that a server has ended its wait or made a batch. So that step may as well come right before
+	// the server's next one, and the search tries no other order. While hasTurn is set, turn is the index of the
+	// only server that may take a step.
 	hasTurn bool
 	turn    uint8
 
@@ -123,7 +123,7 @@ type model struct {
 	reached map[event]bool
 }
 
-func (m *model) replica(w *world, i uint8) *replicaState { return m.replicaStates[w.replicas[i]] }
+func (m *model) server(w *world, i uint8) *serverState { return m.serverStates[w.servers[i]] }
 
 func (m *model) node(w *world, n uint8) *nodeState { return &m.nodeStates[w.nodes[n]] }
 
@@ -135,28 +135,28 @@ func (m *model) start() (w world) {
 	const a, b = 0, 1
 	m.saveNode() // The empty node gets the ID 0, so all nodes of w are empty.
 	for i, d := range m.drivers {
-		w.replicas[i] = m.saveReplica(d)
+		w.servers[i] = m.saveServer(d)
 	}
-	pollAll := func(replica uint8) {
+	pollAll := func(server uint8) {
 		for n := range m.nodes {
-			m.runReplica(&w, step{action: poll, replica: replica, node: n})
+			m.runServer(&w, step{action: poll, server: server, node: n})
 		}
 	}
 	runA := func() {
-		for len(m.replica(&w, a).ready) > 0 {
-			m.runReplica(&w, m.replica(&w, a).ready[0])
+		for len(m.server(&w, a).ready) > 0 {
+			m.runServer(&w, m.server(&w, a).ready[0])
 		}
 	}
 	pollAll(a)
-	m.runReplica(&w, step{action: campaign, replica: a})
+	m.runServer(&w, step{action: campaign, server: a})
 	runA()
-	m.drivers[a].restore(m.replica(&w, a))
+	m.drivers[a].restore(m.server(&w, a))
 	if m.follower {
-		m.drivers[a].listFollowers(replicaName(b))
+		m.drivers[a].listFollowers(serverName(b))
 	} else {
 		m.drivers[a].listFollowers("")
 	}
-	w.replicas[a] = m.saveReplica(m.drivers[a])
+	w.servers[a] = m.saveServer(m.drivers[a])
 	runA()
 	pollAll(a)
 	if m.follower {
@@ -165,7 +165,7 @@ func (m *model) start() (w world) {
 	if m.stops > 0 {
 		m.saveToDisks(&w)
 		pollAll(a)
-		m.runReplica(&w, step{action: stopCleanly, replica: a})
+		m.runServer(&w, step{action: stopCleanly, server: a})
 		runA()
 	}
 	return w
@@ -174,14 +174,14 @@ func (m *model) start() (w world) {
 // steps appends all steps that can follow.
 func (m *model) steps(steps []step, w *world) []step {
 	if w.hasTurn {
-		return m.replicaSteps(steps, w, w.turn)
+		return m.serverSteps(steps, w, w.turn)
 	}
-	for i := range m.replicas {
-		steps = m.replicaSteps(steps, w, i)
+	for i := range m.servers {
+		steps = m.serverSteps(steps, w, i)
 		if m.comebacks && w.duties.owesLatePause && m.isInCharge(w, i) {
-			for other := range m.replicas {
+			for other := range m.servers {
 				if other != i {
-					steps = append(steps, step{action: comeBack, replica: other, leader: i})
+					steps = append(steps, step{action: comeBack, server: other, leader: i})
 				}
 			}
 		}
@@ -207,15 +207,15 @@ func (m *model) steps(steps []step, w *world) []step {
 	return steps
 }
 
-// replicaSteps appends the steps of one replica.
-func (m *model) replicaSteps(steps []step, w *world, i uint8) []step {
-	r := m.replica(w, i)
+// serverSteps appends the steps of one server.
+func (m *model) serverSteps(steps []step, w *world, i uint8) []step {
+	r := m.server(w, i)
 	steps = append(steps, r.ready...)
 	if r.stopped { // All that is left is to write its last batch.
 		return steps
 	}
 	if r.serves && r.stage == notCampaigning && w.stops < m.stops {
-		steps = append(steps, step{action: stopCleanly, replica: i})
+		steps = append(steps, step{action: stopCleanly, server: i})
 	}
 
 	// Once the elections are over, a poll has nobody to inform. But a leader may still connect, and get a late vote.
@@ -224,21 +224,21 @@ func (m *model) replicaSteps(steps []step, w *world, i uint8) []step {
 	mayPoll := electing && w.polls < m.polls && (!m.pollsOnlyToReport || m.awaitsReportsOf(w, i))
 	for n := range m.nodes {
 		if mayPoll || (mayConnect && !r.connected.has(n)) {
-			steps = append(steps, step{action: poll, replica: i, node: n})
+			steps = append(steps, step{action: poll, server: i, node: n})
 		}
 	}
 	if m.hasElectionsLeft(w) && w.campaigns[i] < m.electionsEach && m.isQuorum(r.connected) {
 		// The nodes' clock may have passed all earlier terms, or not. If not, a term can be used twice after a loss.
 		steps = append(steps,
-			step{action: campaign, replica: i, minTerm: int32(m.highestTerm(w) + 1)},
-			step{action: campaign, replica: i})
+			step{action: campaign, server: i, minTerm: int32(m.highestTerm(w) + 1)},
+			step{action: campaign, server: i})
 	}
 	// Stepping down matters only to a leader that goes on to be elected again.
 	if m.stepDowns && r.reignTerm != 0 && r.stage != notCampaigning {
-		steps = append(steps, step{action: stepDown, replica: i})
+		steps = append(steps, step{action: stepDown, server: i})
 	}
 	if r.serves && !r.awaitsSave && !w.duties.leaseWritten {
-		steps = append(steps, step{action: grant, replica: i})
+		steps = append(steps, step{action: grant, server: i})
 	}
 	return steps
 }
@@ -252,18 +252,18 @@ func (m *model) hasElectionsLeft(w *world) bool {
 }
 
 func (m *model) electionsAreOver(w *world) bool {
-	for i := range m.replicas {
-		if m.replica(w, i).stage != notCampaigning {
+	for i := range m.servers {
+		if m.server(w, i).stage != notCampaigning {
 			return false
 		}
 	}
 	return !m.hasElectionsLeft(w)
 }
 
-// awaitsReportsOf reports whether a replica other than reporter is waiting for reports in a cold start.
+// awaitsReportsOf reports whether a server other than reporter is waiting for reports in a cold start.
 func (m *model) awaitsReportsOf(w *world, reporter uint8) bool {
-	for i := range m.replicas {
-		if i != reporter && m.replica(w, i).stage == awaitingReports {
+	for i := range m.servers {
+		if i != reporter && m.server(w, i).stage == awaitingReports {
 			return true
 		}
 	}
@@ -271,8 +271,8 @@ func (m *model) awaitsReportsOf(w *world, reporter uint8) bool {
 }
 
 func (m *model) highestTerm(w *world) (term int64) {
-	for i := range m.replicas {
-		term = max(term, m.replica(w, i).campaignTerm)
+	for i := range m.servers {
+		term = max(term, m.server(w, i).campaignTerm)
 	}
 	return term
 }
@@ -286,10 +286,10 @@ func (m *model) intactNodes(w *world) (nodes nodeSet) {
 	return nodes
 }
 
-// isInCharge reports whether a replica serves, and all nodes show that to anybody who polls them.
+// isInCharge reports whether a server serves, and all nodes show that to anybody who polls them.
 func (m *model) isInCharge(w *world, i uint8) bool {
-	r := m.replica(w, i)
-	vote := Promise{Term: r.reignTerm, Replica: replicaName(i)}
+	r := m.server(w, i)
+	vote := Promise{Term: r.reignTerm, ServerID: serverName(i)}
 	for n := range m.nodes {
 		record := &m.node(w, n).record
 		if !record.Remembers || record.Promised != vote || record.Last.Term != vote.Term {
@@ -311,26 +311,26 @@ func (m *model) apply(w *world, s step) (e event) {
 		}
 	case stopCleanly:
 		w.stops++
-		e = m.runReplica(w, s)
+		e = m.runServer(w, s)
 	case emptyNodes, restartNodes:
 		e = m.loseData(w, s)
 	case comeBack:
 		e = m.comeBack(w, s)
 	case campaign:
-		w.campaigns[s.replica]++
-		e = m.runReplica(w, s)
+		w.campaigns[s.server]++
+		e = m.runServer(w, s)
 	case poll:
-		connects := !m.replica(w, s.replica).connected.has(s.node) || w.broken[s.replica].has(s.node)
+		connects := !m.server(w, s.server).connected.has(s.node) || w.broken[s.server].has(s.node)
 		if !connects && m.polls != unlimited {
 			w.polls++
 		}
-		e = m.runReplica(w, s)
+		e = m.runServer(w, s)
 	default:
-		e = m.runReplica(w, s)
+		e = m.runServer(w, s)
 	}
 	w.hasTurn, w.turn = false, 0
 	if s.action == endWait || s.action == grant {
-		w.hasTurn, w.turn = true, s.replica
+		w.hasTurn, w.turn = true, s.server
 	}
 	m.updateDuties(w, s, e)
 	if e != noEvent && m.leaseIsCommitted(w) {
@@ -339,19 +339,19 @@ func (m *model) apply(w *world, s step) (e event) {
 	return e
 }
 
-// runReplica lets the real code of a replica take a step, without the bookkeeping of apply.
-func (m *model) runReplica(w *world, s step) event {
-	in := input{step: s, replica: w.replicas[s.replica]}
+// runServer lets the real code of a server take a step, without the bookkeeping of apply.
+func (m *model) runServer(w *world, s step) event {
+	in := input{step: s, server: w.servers[s.server]}
 	if s.action.callsNode() {
 		in.node = w.nodes[s.node]
-		in.broken = w.broken[s.replica].has(s.node)
+		in.broken = w.broken[s.server].has(s.node)
 	}
 	out := m.run(in)
-	w.replicas[s.replica] = out.replica
+	w.servers[s.server] = out.server
 	if s.action.callsNode() {
 		w.nodes[s.node] = out.node
 	}
-	w.broken[s.replica] &= m.replica(w, s.replica).connected
+	w.broken[s.server] &= m.server(w, s.server).connected
 	return out.event
 }
 
@@ -376,8 +376,8 @@ func (m *model) loseData(w *world, s step) (e event) {
 		}
 		e = restartFromSnapshot
 		w.nodes[n] = m.lose(nodeLoss{node: w.nodes[n], restarts: true, fromDisk: m.stops > 0, snapshot: w.snapshots[n]})
-		for i := range m.replicas {
-			if m.replica(w, i).connected.has(n) {
+		for i := range m.servers {
+			if m.server(w, i).connected.has(n) {
 				w.broken[i].add(n)
 			}
 		}
@@ -391,22 +391,22 @@ func (m *model) loseData(w *world, s step) (e event) {
 	return e
 }
 
-// comeBack lets a replica find the leader on all nodes, and exchange recovery events with it.
+// comeBack lets a server find the leader on all nodes, and exchange recovery events with it.
 func (m *model) comeBack(w *world, s step) event {
 	for n := range m.nodes {
 		// The first poll may only find that the connection is broken.
 		for range 2 {
-			m.runReplica(w, step{action: poll, replica: s.replica, node: n})
+			m.runServer(w, step{action: poll, server: s.server, node: n})
 		}
 	}
 	hear := func(listener, speaker uint8) event {
-		heard := step{action: hearEvents, replica: listener}
-		out := m.run(input{step: heard, replica: w.replicas[listener], speaker: w.replicas[speaker]})
-		w.replicas[listener] = out.replica
+		heard := step{action: hearEvents, server: listener}
+		out := m.run(input{step: heard, server: w.servers[listener], speaker: w.servers[speaker]})
+		w.servers[listener] = out.server
 		return out.event
 	}
-	hear(s.replica, s.leader)
-	return hear(s.leader, s.replica)
+	hear(s.server, s.leader)
+	return hear(s.leader, s.server)
 }
 
 // hash is the same for worlds that differ only in the order of their nodes.
@@ -414,29 +414,29 @@ func (m *model) hash(w world) uint64 {
 	var nodes uint64
 	for n := range m.nodes {
 		var column struct {
-			nodeConns      [replicasMax]uint64
+			nodeConns      [serversMax]uint64
 			node, snapshot nodeID
-			broken         [replicasMax]bool
-			reported       [replicasMax][replicasMax]bool
+			broken         [serversMax]bool
+			reported       [serversMax][serversMax]bool
 		}
 		column.node = w.nodes[n]
 		column.snapshot = w.snapshots[n]
-		for i := range m.replicas {
-			column.nodeConns[i] = m.replica(&w, i).hashes.nodeConns[n]
+		for i := range m.servers {
+			column.nodeConns[i] = m.server(&w, i).hashes.nodeConns[n]
 			column.broken[i] = w.broken[i].has(n)
-			for reporter := range m.replicas {
+			for reporter := range m.servers {
 				column.reported[i][reporter] = w.duties.reported[i][reporter].has(n)
 			}
 		}
 		nodes += hashOf(column) // A sum does not depend on the order.
 	}
 	sum := nodes
-	for i := range m.replicas {
-		sum = combine(sum, m.replica(&w, i).hashes.rest)
+	for i := range m.servers {
+		sum = combine(sum, m.server(&w, i).hashes.rest)
 	}
 	// The fields that name nodes are in the sum by now. All others are hashed as they are.
 	var zero world
-	w.replicas = zero.replicas
+	w.servers = zero.servers
 	w.nodes = zero.nodes
 	w.snapshots = zero.snapshots
 	w.broken = zero.broken

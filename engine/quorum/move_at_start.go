@@ -35,9 +35,9 @@ var (
 // startsWithoutMove is logged if the new nodes are in service, but nothing shows that the old store was moved there.
 const startsWithoutMove = "starting without a move"
 
-// EnsureMoved prepares cfg.To for a replica. If the cluster is still on cfg.From, or on its way from there, it calls
+// EnsureMoved prepares cfg.To for a server. If the cluster is still on cfg.From, or on its way from there, it calls
 // Move, and moved is true. If a cluster that has been used is on cfg.To already, cfg.From need not answer. It refuses
-// wherever a replica on cfg.To would start an empty or a second cluster, and it never takes back a later move.
+// wherever a server on cfg.To would start an empty or a second cluster, and it never takes back a later move.
 //
 // Call it again after ErrTooFewAnswer and ErrInterrupted. Another mover can also cause any other error, because the
 // nodes are not read at one instant. So an error is final only if the next call repeats it.
@@ -250,7 +250,7 @@ func (s *listSurvey) isSameStore(other *listSurvey) bool {
 		})
 	}
 	return s.most(func(node *member) bool {
-		return node.record.Server != "" && slices.ContainsFunc(other.answers, node.isSameNode)
+		return node.record.ProcessID != "" && slices.ContainsFunc(other.answers, node.isSameNode)
 	})
 }
 

@@ -269,7 +269,7 @@ func (s *twoStores) newListHasMostOldNodes() bool {
 	return len(s.from) > 1 && strings.HasPrefix(s.to, s.from[:2])
 }
 
-// conditionedNode tells its server and whether it is full, as Redis does.
+// conditionedNode tells its process ID and whether it is full, as Redis does.
 type conditionedNode struct {
 	quorum.Node
 	full bool

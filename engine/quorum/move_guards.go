@@ -14,7 +14,7 @@ import (
 // a snapshot can bring back an old label, and a label names no attempt. This file has the checks that keep a move safe
 // in those cases. A "mark" is a label by which an old node shows that the copy is complete.
 
-// awaitRecovery gives running replicas the time to report a loss of the old nodes' data, or to repair it. They can do
+// awaitRecovery gives running servers the time to report a loss of the old nodes' data, or to repair it. They can do
 // neither once they are locked out.
 func (m *move) awaitRecovery() error {
 	for began := time.Now(); time.Since(began) < m.timeForRecovery(); {
@@ -29,7 +29,7 @@ func (m *move) awaitRecovery() error {
 	return m.adoptFormat()
 }
 
-// timeForRecovery returns how long awaitRecovery waits in total, judging by the current records. The replicas get as
+// timeForRecovery returns how long awaitRecovery waits in total, judging by the current records. The servers get as
 // much time as in a cold start.
 func (m *move) timeForRecovery() time.Duration {
 	intact := filter(m.sources, func(source *member) bool { return source.record.Remembers })
@@ -41,11 +41,11 @@ func (m *move) timeForRecovery() time.Duration {
 	switch {
 	case len(intact) >= m.quorum || copiesNothing: // rule: a healthy move does not wait
 		return 0
-	case !slices.ContainsFunc(m.sources, takesReports): // rule: a move does not wait for replicas that are locked out
+	case !slices.ContainsFunc(m.sources, takesReports): // rule: a move does not wait for servers that are locked out
 		return 0
-	case slices.ContainsFunc(m.sources, hasOffer): // rule: a move waits for a replica that offers its state
+	case slices.ContainsFunc(m.sources, hasOffer): // rule: a move waits for a server that offers its state
 		return coldStartWait + recoverWait
-	case m.oldList == singleNode && hadLeader(m.sources[0]): // rule: a move lets the replicas find their only node
+	case m.oldList == singleNode && hadLeader(m.sources[0]): // rule: a move lets the servers find their only node
 		return coldStartWait + election.ReconnectWait
 	}
 	return coldStartWait
@@ -83,24 +83,24 @@ func (m *move) areOutdatedMarks(marked []*member) bool {
 	})
 }
 
-// checkLabel returns why this replica must not use the node that has returned record. The caller must hold Replica.mu.
+// checkLabel returns why this server must not use the node that has returned record. The caller must hold Server.mu.
 //
 // Say a move makes the node part of another list, and the node then loses that label with its data. A cold start there
-// would begin a second cluster, so the replica remembers the label until the node is intact and in service again, as
+// would begin a second cluster, so the server remembers the label until the node is intact and in service again, as
 // after a move back. A cold start cannot miss this check, because confirmVote reads each voter's record.
 func (nc *nodeConn) checkLabel(record Record) error {
 	found := parseLabel(record.Cluster)
 	if err := found.check(nc.s.nodeList); err != nil {
 		hasLeft := errors.Is(err, ErrOtherCluster) || errors.Is(err, ErrMoved)
 		// The address may also lead to a node of an unrelated cluster for a while.
-		sameServer := record.Server != "" && record.Server == nc.record.Server
-		isOwnNode := sameServer || slices.Contains(strings.Fields(found.nodes), nc.status.Name)
-		if hasLeft && isOwnNode { // rule: a replica remembers that a move has taken its node
+		sameProcess := record.ProcessID != "" && record.ProcessID == nc.record.ProcessID
+		isOwnNode := sameProcess || slices.Contains(strings.Fields(found.nodes), nc.status.Name)
+		if hasLeft && isOwnNode { // rule: a server remembers that a move has taken its node
 			nc.moveMark = record.Cluster
 		}
 		return err
 	}
-	if record.Remembers { // rule: a move back returns a node to its replicas
+	if record.Remembers { // rule: a move back returns a node to its servers
 		nc.moveMark = ""
 	}
 	if nc.moveMark != "" && nc.s.snapshot().Cold() { // rule: no cold start on a node that a move has taken

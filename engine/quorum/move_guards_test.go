@@ -38,15 +38,15 @@ func (c *cluster) takeSnapshots() (rewind func(list string)) {
 }
 
 // startWithLease starts a leader that commits a lease of an hour, and runs until the test ends.
-func (c *cluster) startWithLease(list string, options ...func(*quorum.Config)) *replica {
+func (c *cluster) startWithLease(list string, options ...func(*quorum.Config)) *server {
 	r := c.subset(list).start("old", options...)
 	c.t.Cleanup(r.Close)
 	write(c.t, r.awaitReign(c.t), usedState...)
-	time.Sleep(time.Second + 10*time.Millisecond) // The replica has just polled.
+	time.Sleep(time.Second + 10*time.Millisecond) // The server has just polled.
 	return r
 }
 
-func (r *replica) expectToLead(t *testing.T, want bool) {
+func (r *server) expectToLead(t *testing.T, want bool) {
 	t.Helper()
 	time.Sleep(10 * time.Second)
 	if got := r.isLeader(); got != want {
@@ -168,9 +168,9 @@ func TestThePauseOfAMoveCoversEachLeaseThatItHasSeen(t *testing.T) {
 	})
 }
 
-// Node a stays in the list, so it says "moved" only between the last two steps of the move. The old replica stops if it
+// Node a stays in the list, so it says "moved" only between the last two steps of the move. The old server stops if it
 // polls during that time, and otherwise keeps running without a leader.
-func TestAMoveToAnOverlappingListStopsAnOldReplicaOrLeavesItUnready(t *testing.T) {
+func TestAMoveToAnOverlappingListStopsAnOldServerOrLeavesItUnready(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		markedFor   time.Duration
@@ -199,7 +199,7 @@ func TestAMoveToAnOverlappingListStopsAnOldReplicaOrLeavesItUnready(t *testing.T
 			default:
 			}
 			if stopped != c.wantStopped {
-				t.Errorf("the old replica has stopped: got %t, want %t", stopped, c.wantStopped)
+				t.Errorf("the old server has stopped: got %t, want %t", stopped, c.wantStopped)
 			}
 			if err := old.Ready(t.Context()); !strings.Contains(fmt.Sprint(err), c.wantText) {
 				t.Errorf("Ready: got the error %v, want %q in it", err, c.wantText)
@@ -209,7 +209,7 @@ func TestAMoveToAnOverlappingListStopsAnOldReplicaOrLeavesItUnready(t *testing.T
 	}
 }
 
-func TestALockedOutReplicaRemembersAMoveThatItsNodeForgets(t *testing.T) {
+func TestALockedOutServerRemembersAMoveThatItsNodeForgets(t *testing.T) {
 	for name, option := range map[string]func(*quorum.Config){
 		"the new list has the node's name": func(*quorum.Config) {},
 		"the new list has another name":    func(cfg *quorum.Config) { cfg.Nodes = aliases(cfg.Nodes) },
@@ -230,7 +230,7 @@ func TestALockedOutReplicaRemembersAMoveThatItsNodeForgets(t *testing.T) {
 			nodes.expectLease("abc")
 		})
 	}
-	onSevenNodes(t, "the replica sees only the node that has left", func(t *testing.T, nodes *cluster) {
+	onSevenNodes(t, "the server sees only the node that has left", func(t *testing.T, nodes *cluster) {
 		old := nodes.startWithLease("abc")
 		old.wires[a].Set(quorumtest.Silence)
 		old.wires[b].Set(quorumtest.Silence)
@@ -243,7 +243,7 @@ func TestALockedOutReplicaRemembersAMoveThatItsNodeForgets(t *testing.T) {
 	})
 }
 
-func TestAReplicaForgetsAMoveThatWasRolledBack(t *testing.T) {
+func TestAServerForgetsAMoveThatWasRolledBack(t *testing.T) {
 	onSevenNodes(t, "it was locked out", func(t *testing.T, nodes *cluster) {
 		old := nodes.startWithLease("a")
 
@@ -280,8 +280,8 @@ func (n *redirectedNode) Connect(ctx context.Context) (quorum.Conn, error) {
 	return renamedNode{n.target.Load()}.Connect(ctx)
 }
 
-// The replica's own node restarts meanwhile, so the replica needs a cold start there.
-func TestAReplicaRecoversAfterItsAddressLedToAForeignCluster(t *testing.T) {
+// The server's own node restarts meanwhile, so the server needs a cold start there.
+func TestAServerRecoversAfterItsAddressLedToAForeignCluster(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
 		nodes.replay("serve bcd")
@@ -374,7 +374,7 @@ func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
 			before := record(t, d)
 			conn, err := d.Connect(t.Context())
 			testenv.NoError(t, err)
-			vote := quorum.Promise{Term: before.Promised.Term + 1, Replica: "second"}
+			vote := quorum.Promise{Term: before.Promised.Term + 1, ServerID: "second"}
 			_, err = conn.Promise(t.Context(), vote, quorum.Cluster{Name: before.Cluster})
 			testenv.NoError(t, errors.Join(err, conn.Close()))
 			nodes.replay("begin a d 1")

@@ -22,7 +22,7 @@ import (
 // it from the other targets. Those must not count as sources, because their copy of the state goes stale if the move is
 // taken back.
 
-// locationOf returns where on its server a node is, such as its database and prefix, if a server can have several.
+// locationOf returns where in its Redis a node is, such as its database and prefix, if a Redis can have several.
 func locationOf(node Node) string {
 	if n, ok := node.(interface{ Location() string }); ok {
 		return n.Location()
@@ -32,7 +32,7 @@ func locationOf(node Node) string {
 
 // isSameNode reports whether two members are one node.
 func (m *member) isSameNode(other *member) bool {
-	return m.record.Server == other.record.Server && m.location == other.location
+	return m.record.ProcessID == other.record.ProcessID && m.location == other.location
 }
 
 // findRenamed adds to the sources those targets that provably are old nodes. It fails unless the sources are a quorum
@@ -115,7 +115,7 @@ func (m *move) whyUnproven(target *member, locationMatches bool) string {
 	case l.status == statusMoved(m.destination) || l.nodes != m.oldList:
 		// The data was copied already, and only labels are left to change.
 		return ""
-	case !target.record.Original || !target.record.Remembers || target.record.Server == "":
+	case !target.record.Original || !target.record.Remembers || target.record.ProcessID == "":
 		return "was restarted, failed over or copied since it was last used"
 	case l.status == statusInService && slices.ContainsFunc(m.members, hasLaterTerm):
 		return "missed the last leader's writes, so it may have been replaced"

@@ -17,7 +17,7 @@ import (
 //
 // The helpers are in move_test.go. subset("abd") is the cluster of the nodes a, b and d, and wired returns its nodes
 // behind a network fault. The fault killedAfter(n) lets n calls change a node, and fails all later changes. serve runs
-// a replica that commits some entries, such as heldLease, and fails if that replica cannot lead.
+// a server that commits some entries, such as heldLease, and fails if that server cannot lead.
 
 // renamedNode is a node whose name has the prefix "new-".
 type renamedNode struct{ quorum.Node }
@@ -29,15 +29,15 @@ func (a renamedNode) Connect(ctx context.Context) (quorum.Conn, error) {
 	return identifiedConn{conn, a.Node.Name()}, err
 }
 
-// identifiedConn tells which server it is connected to, as Redis does with its run_id.
+// identifiedConn tells which process it is connected to, as Redis does with its run_id.
 type identifiedConn struct {
 	quorum.Conn
-	server string
+	processID string
 }
 
 func (c identifiedConn) Record(ctx context.Context) (quorum.Record, error) {
 	record, err := c.Conn.Record(ctx)
-	record.Server = c.server
+	record.ProcessID = c.processID
 	return record, err
 }
 

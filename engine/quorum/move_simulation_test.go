@@ -135,8 +135,8 @@ func (d disturbedMove) run(t *testing.T) (over bool) {
 	return over
 }
 
-// check starts a replica on each list that is in service, unless the old leader serves there.
-func (d disturbedMove) check(nodes *cluster, old *replica) {
+// check starts a server on each list that is in service, unless the old leader serves there.
+func (d disturbedMove) check(nodes *cluster, old *server) {
 	isSafe := map[string]bool{} // isSafe has an entry for each list that serves.
 	if old.isLeader() {
 		isSafe[d.from] = true // The first reign has granted the lease itself.

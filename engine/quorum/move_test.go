@@ -34,8 +34,8 @@ func (c *cluster) wired(fault quorumtest.Fault) (nodes []quorum.Node) {
 	return nodes
 }
 
-// serve starts a replica, has it commit the entries, stops it, and returns its ended reign. It returns an error if the
-// replica does not get to lead.
+// serve starts a server, has it commit the entries, stops it, and returns its ended reign. It returns an error if the
+// server does not get to lead.
 func (c *cluster) serve(entries ...quorum.Entry) (*quorum.Reign, error) {
 	return c.serveWith(func(cfg *quorum.Config) { cfg.Check = readable }, entries...)
 }
@@ -96,7 +96,7 @@ func move(from, to *cluster, fault quorumtest.Fault) error {
 	return quorum.Move(from.t.Context(), quorum.MoveConfig{From: from.wired(fault), To: to.wired(fault)})
 }
 
-// A move is killed after 0, 1, 2 and more changes, until it finishes. Before it is repeated, a replica tries to serve
+// A move is killed after 0, 1, 2 and more changes, until it finishes. Before it is repeated, a server tries to serve
 // on each list. If both could, each would grant the same permits. What either commits must survive the second move.
 func TestAMoveKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
 	for _, lists := range [][2]string{
@@ -319,7 +319,7 @@ func TestARestoreIsRefusedWhileAServerRuns(t *testing.T) {
 		defer r.Close()
 		r.awaitReign(t)
 		if _, err := nodes.restore(killedAfter(0)); !errors.Is(err, quorum.ErrInUse) {
-			t.Errorf("restore while a replica leads: %v, want ErrInUse", err)
+			t.Errorf("restore while a server leads: %v, want ErrInUse", err)
 		}
 	})
 }

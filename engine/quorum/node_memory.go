@@ -108,14 +108,14 @@ func (m *Memory) Forget() {
 	m.kept = Snapshot{state: map[string]string{}}
 }
 
-// DeleteKey deletes a key of the state behind the replicas' back.
+// DeleteKey deletes a key of the state behind the servers' back.
 func (m *Memory) DeleteKey(key string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.kept.state, key)
 }
 
-// SetKey changes a value of the state behind the replicas' back, as damage does.
+// SetKey changes a value of the state behind the servers' back, as damage does.
 func (m *Memory) SetKey(key, value string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -258,7 +258,7 @@ func (c *memoryConn) lockAsPromised(ctx context.Context, p Promise) (*Snapshot, 
 	if err != nil {
 		return stored, err
 	}
-	if stored.promised != p || stored.promisedRun != c.run { // rule: a node obeys the replica that it promised last
+	if stored.promised != p || stored.promisedRun != c.run { // rule: a node obeys the server that it promised last
 		return stored, ErrRefused
 	}
 	return stored, nil

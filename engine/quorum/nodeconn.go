@@ -26,7 +26,7 @@ const (
 
 // nodeConn is a node and the one connection to it, which a goroutine of its own uses.
 type nodeConn struct {
-	s         *Replica      // s is the replica that the nodeConn belongs to.
+	s         *Server       // s is the server that the nodeConn belongs to.
 	node      Node          // node makes the connections.
 	calls     chan call     // calls has the next call of an election. A newer call replaces one that has not begun.
 	wake      chan struct{} // wake signals that there may be something to write.
@@ -39,21 +39,21 @@ type nodeConn struct {
 	putAt        time.Time   // putAt is when the last part was written, or else when the node voted.
 	oversized    oversizedWrites
 
-	// Replica.mu guards all fields from here on. These are what polls and failed calls have shown.
+	// Server.mu guards all fields from here on. These are what polls and failed calls have shown.
 	up          bool       // up is set if the node is connected, and record was read since.
 	record      Record     // record is the last Record that the node returned.
 	polledAt    time.Time  // polledAt is when record was read.
 	changedAt   time.Time  // changedAt is when record last showed a new batch, vote, offer or part, except in a retry.
-	attempts    int        // attempts counts the node's votes in a row for one replica without progress.
+	attempts    int        // attempts counts the node's votes in a row for one server without progress.
 	leaderSince time.Time  // leaderSince is when record.Leader last changed.
 	err         error      // err is why the last connection ended. A successful write clears it.
 	unwritable  error      // unwritable is an ErrUnwritable, until the node takes a batch.
 	listedTwice bool       // listedTwice is set if another node of the list is the same store.
-	moveMark    string     // moveMark is the label with which the node left this replica's list; see checkLabel.
+	moveMark    string     // moveMark is the label with which the node left this server's list; see checkLabel.
 	status      NodeStatus // status is what operators see. Its Name never changes, and needs no lock.
 
 	// These fields say how far the replication has come.
-	last         Last  // last is the node's newest batch, as of its vote and this replica's writes since.
+	last         Last  // last is the node's newest batch, as of its vote and this server's writes since.
 	acknowledged int64 // acknowledged is the number of the newest batch that it took in the present term.
 	loading      bool  // loading is set while it is being reloaded.
 	failedToJoin bool  // failedToJoin is set if err came after a successful poll, and before the node had voted.
@@ -64,10 +64,10 @@ type nodeConn struct {
 	logged    logHistory
 }
 
-// ballot is the state of a node's vote for this replica. A vote counts only on the connection on which it was given.
+// ballot is the state of a node's vote for this server. A vote counts only on the connection on which it was given.
 type ballot struct {
 	requestedTerm int64         // requestedTerm is the term in which the node is asked for its vote, or 0.
-	term          int64         // term is the term in which the node voted for this replica, or 0.
+	term          int64         // term is the term in which the node voted for this server, or 0.
 	votedAt       time.Duration // votedAt is when it voted, by Config.Now.
 	intact        bool          // intact is set if it had lost nothing when it voted, or was reloaded since.
 	confirmedTerm int64         // confirmedTerm is the last term in which it confirmed its vote.
@@ -189,7 +189,7 @@ func (nc *nodeConn) skipPollForWrite() bool {
 }
 
 // otherNodeIsReading reports whether writes to another node are held up by a poll or by a verification of its checksum.
-// The caller must hold Replica.mu, and this replica must lead.
+// The caller must hold Server.mu, and this server must lead.
 func (nc *nodeConn) otherNodeIsReading() bool {
 	scrubbing := func(o *nodeConn) bool { return o.integrity.scrubbing }
 	return time.Since(nc.s.reign.busyPollAt) < nc.status.Latency || nc.s.countNodes(scrubbing) > 0
@@ -264,8 +264,8 @@ func (nc *nodeConn) readRecord(ctx context.Context, conn Conn) error {
 	return nil
 }
 
-// observe updates the nodeConn and the replica from a record that the node has just returned. The caller must hold
-// Replica.mu.
+// observe updates the nodeConn and the server from a record that the node has just returned. The caller must hold
+// Server.mu.
 func (nc *nodeConn) observe(record Record) {
 	s := nc.s
 	nc.countAttempts(record)
@@ -273,19 +273,19 @@ func (nc *nodeConn) observe(record Record) {
 	changed := record.Promised != nc.record.Promised || record.Last != nc.record.Last || record.Parts != nc.record.Parts
 	if changed && !nc.showsRetry(record) {
 		nc.changedAt = nc.polledAt
-		// A vote for another replica than the leader shows that an election is under way.
-		if record.Promised.Replica != s.leader.ID && record.Promised.Term >= s.highestTerm {
+		// A vote for another server than the leader shows that an election is under way.
+		if record.Promised.ServerID != s.leader.ID && record.Promised.Term >= s.highestTerm {
 			s.startFastPolls()
 		}
 	}
-	if record.Report.Term > nc.record.Report.Term { // rule: a replica that offers its state gets an election timeout to campaign
+	if record.Report.Term > nc.record.Report.Term { // rule: a server that offers its state gets an election timeout to campaign
 		nc.changedAt = nc.polledAt
 	}
 	polledBefore := !nc.record.Time.IsZero()
 	if polledBefore && record.Last.Compare(nc.record.Last) > 0 {
 		s.progressAt = nc.polledAt
 	}
-	// If another replica has written a batch, the node is writable again.
+	// If another server has written a batch, the node is writable again.
 	if record.Last.Compare(nc.record.Last) > 0 && record.Last.Compare(nc.last) > 0 {
 		nc.unwritable = nil
 	}
@@ -302,10 +302,10 @@ func (nc *nodeConn) observe(record Record) {
 			s.failedTerms++
 		}
 	}
-	// A replica that campaigns against this one may win, and the nodes may then lose every trace of its reign. So this
-	// replica needs that candidate's report before it skips a pause (loss_skip_pause.go).
+	// A server that campaigns against this one may win, and the nodes may then lose every trace of its reign. So this
+	// server needs that candidate's report before it skips a pause (loss_skip_pause.go).
 	if record.Promised.Term > s.history.newest().Term && s.snapshot().HoldsNewest() { // rule: a rival candidate is a known server
-		s.noteServers(record.Promised.Replica)
+		s.noteServers(record.Promised.ServerID)
 	}
 	if !s.snapshot().CanWin() { // rule: an offer gets its election timeout from when an election can be won
 		s.blockedAt = nc.polledAt
@@ -401,7 +401,7 @@ func (nc *nodeConn) confirmVote(p Promise, cold bool) call {
 }
 
 // fetchState returns a call that reads the node's state. Unless the state is damaged, the call passes it to done, with
-// Replica.mu held.
+// Server.mu held.
 func (nc *nodeConn) fetchState(p Promise, done func(*history)) call {
 	return func(ctx context.Context, conn Conn) error {
 		state, err := readState(ctx, conn, p, nc.ballot.intact, func(read func() error) error {

@@ -12,7 +12,7 @@ package quorum
 const oversizedTries = 2
 
 // oversizedWrites counts a nodeConn's failed writes of oversized batches. The count outlasts a reign, because another
-// replica often takes over during such a write, and each new leader may make the same changes again.
+// server often takes over during such a write, and each new leader may make the same changes again.
 type oversizedWrites struct {
 	failures int
 	// last is the batch of the latest failure.
@@ -36,7 +36,7 @@ func (o *oversizedWrites) noteSuccess(b batch, limit int) {
 
 // needsReloadFor reports whether a reload must replace the write of next, which is the first batch that the node lacks.
 // It forgets the failures if their batch has arrived after all, or the limit has ended. The caller must hold
-// Replica.mu.
+// Server.mu.
 func (nc *nodeConn) needsReloadFor(next batch, limit int) bool {
 	if nc.oversized.failures == 0 {
 		return false

@@ -25,7 +25,7 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 				testenv.VirtualTime(t, func(t *testing.T) {
 					c := newSlowCluster(t, nodes, leasesOf(10))
 					for i := 1; i < servers; i++ {
-						c.startServer(fmt.Sprint("follower", i), unlimited)
+						c.startWithBandwidth(fmt.Sprint("follower", i), unlimited)
 					}
 					c.slowDownNodes(2000)
 					time.Sleep(time.Second)
@@ -98,7 +98,7 @@ func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
 		for i := range 3 {
 			c.first.uplink.kbits.Store(1)
 			c.reign.Write(manyBalances(), nil)
-			other := c.startServer(fmt.Sprint("other", i), unlimited)
+			other := c.startWithBandwidth(fmt.Sprint("other", i), unlimited)
 			c.awaitLeader(time.Minute)
 			c.first.uplink.kbits.Store(unlimited)
 			time.Sleep(5 * time.Second)

@@ -35,7 +35,7 @@ type logHistory struct {
 	reasonsSince time.Time // reasonsSince is when that count was reset, which happens after each warnEvery.
 }
 
-// describe returns the State and the Reason of the node's status. The caller must hold Replica.mu.
+// describe returns the State and the Reason of the node's status. The caller must hold Server.mu.
 func (nc *nodeConn) describe() (state, reason string) {
 	switch {
 	case nc.listedTwice:
@@ -75,7 +75,7 @@ func (nc *nodeConn) durabilityNote(record Record) string {
 	return record.NotDurable
 }
 
-// updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Replica.mu.
+// updateStatus brings the status up to date, and wakes whoever may have waited for it. The caller must hold Server.mu.
 func (nc *nodeConn) updateStatus() {
 	state, reason := nc.describe()
 	if state != nc.status.State {
@@ -101,7 +101,7 @@ func (nc *nodeConn) updateStatus() {
 }
 
 // logNewReason logs why a node stays down. An outage often begins with no more than a closed connection, and only a
-// later attempt shows what to correct, such as a password. The caller must hold Replica.mu.
+// later attempt shows what to correct, such as a password. The caller must hold Server.mu.
 func (nc *nodeConn) logNewReason(reason string) {
 	if time.Since(nc.logged.reasonsSince) >= warnEvery {
 		nc.logged.reasons = 0
@@ -132,11 +132,11 @@ func describeError(err error) string {
 	return err.Error()
 }
 
-// warningFor returns the record's warning, and adds a warning if another node is on the same server. The caller must
-// hold Replica.mu.
+// warningFor returns the record's warning, and adds a warning if another node is in the same Redis. The caller must
+// hold Server.mu.
 func (nc *nodeConn) warningFor(record Record) string {
 	for _, other := range nc.s.nodeConns {
-		if other != nc && other.up && record.Server != "" && other.record.Server == record.Server {
+		if other != nc && other.up && record.ProcessID != "" && other.record.ProcessID == record.ProcessID {
 			warning := record.Warning + "; it is on the same server as " + other.node.Name() + ", so they fail together"
 			return strings.TrimPrefix(warning, "; ")
 		}
@@ -145,7 +145,7 @@ func (nc *nodeConn) warningFor(record Record) string {
 }
 
 // logWarnings logs what is wrong with a node that works. record is about to replace nc.record. The caller must hold
-// Replica.mu.
+// Server.mu.
 func (nc *nodeConn) logWarnings(record Record) {
 	s := nc.s
 	if record.Warning == "" {

@@ -13,9 +13,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// Move and Restore rewrite the nodes while no replica may use them. This file has what both need. Like a candidate,
+// Move and Restore rewrite the nodes while no server may use them. This file has what both need. Like a candidate,
 // they ask each node for its vote in a new term, which shuts out the leader. With that vote the node gets a label
-// (label.go) that replicas refuse, and its whole state can then be read or replaced.
+// (label.go) that servers refuse, and its whole state can then be read or replaced.
 
 const (
 	// offlineCallTimeout bounds each small call to a node during a move or a restore.
@@ -68,7 +68,7 @@ type member struct {
 func (m *member) label() label { return parseLabel(m.record.Cluster) }
 
 func newSession(ctx context.Context, durable bool) *session {
-	return &session{ctx: ctx, durable: durable, promise: Promise{Replica: rand.Text()[:10]}}
+	return &session{ctx: ctx, durable: durable, promise: Promise{ServerID: rand.Text()[:10]}}
 }
 
 func (s *session) close() {
@@ -163,7 +163,7 @@ func (s *session) relabelInTerm(members []*member, to label) error {
 			}
 			// The session may have relabelled this node under its other name. If anybody else has relabelled it,
 			// m.record keeps the old label, so that Promise fails.
-			if record.Promised.Replica == s.promise.Replica {
+			if record.Promised.ServerID == s.promise.ServerID {
 				m.record = record
 			}
 			if record.Promised != s.promise {

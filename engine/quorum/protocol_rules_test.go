@@ -15,55 +15,55 @@ import (
 // Each test here is an order of events that would break a guarantee without one rule of the protocol, as make mutate
 // verifies. A scenario (scenario_test.go) has the nodes a, b and c, in virtual time.
 //
-//   - A manual replica campaigns only in elect, which takes the next term.
+//   - A manual server campaigns only in elect, which takes the next term.
 //   - seedOldValue commits x=old and a TTL of 30 s.
 //   - hold delays one kind of message until deliverHeld. "promise" asks for a vote, and "check" confirms the vote.
 //     "put" and "end" make up a reload, which replaces a node's whole state.
 //   - Forget empties a node, including its vote. A node is "intact" if it has lost nothing. An election without a
 //     quorum of such nodes is a cold start, which pauses grants for the longest TTL. The entry ttl(d) sets that TTL.
-//   - expectNextLeaderHas elects a new replica on the given nodes, and checks its value of x.
+//   - expectNextLeaderHas elects a new server on the given nodes, and checks its value of x.
 //   - A comment such as "on a and c" names the nodes that get a batch.
 
-// If votes were not confirmed, the second replica would lead with what a and b had when they voted, and lose x=new.
+// If votes were not confirmed, the second server would lead with what a and b had when they voted, and lose x=new.
 func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+		first, second := s.startManualServer("first"), s.startManualServer("second")
 
-		// Node a votes for the second replica in a later term, and forgets that.
+		// Node a votes for the second server in a later term, and forgets that.
 		first.hold("promise", all...)
 		first.elect()
 		second.hold("promise", b, c)
 		second.elect()
 		s.nodes[a].Forget()
 
-		// So the first replica still wins the earlier term.
+		// So the first server still wins the earlier term.
 		first.deliverHeld("promise", a, b, c)
 		first.hold("write", b)
 		first.mustCommit(quorum.Entry{"x", "new"}) // on a and c
 
-		// With the vote of b, the second replica seems to have a quorum.
+		// With the vote of b, the second server seems to have a quorum.
 		second.deliverHeld("promise", b)
 		if second.isLeading() {
-			s.Error("the second replica leads with a promise that was forgotten")
+			s.Error("the second server leads with a promise that was forgotten")
 		}
 		second.deliverHeld("promise", c)
 		s.expectNextLeaderHas("new", all...)
 	})
 }
 
-// If the first replica reloaded node c, it would have a quorum again with a and c, beside the second replica.
+// If the first server reloaded node c, it would have a quorum again with a and c, beside the second server.
 func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+		first, second := s.startManualServer("first"), s.startManualServer("second")
 		first.hold("promise", c)
 		first.elect() // with a and b
 		second.disconnect(a)
 		second.elect()
 		second.mustCommit(quorum.Entry{"x", "new"}) // on b and c
 
-		// Node c forgets its vote for the second replica, and so accepts the late request of the first.
+		// Node c forgets its vote for the second server, and so accepts the late request of the first.
 		s.nodes[c].Forget()
 		first.deliverHeld("promise", c)
 		committed := first.write(quorum.Entry{"x", "other"})
@@ -77,12 +77,12 @@ func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 func TestAWriteThatComesAfterAnotherPromiseIsRefused(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+		first, second := s.startManualServer("first"), s.startManualServer("second")
 		first.elect()
 		first.hold("write", all...)
 		written := first.write(quorum.Entry{"x", "new"})
 
-		// The nodes vote for the second replica before that batch arrives.
+		// The nodes vote for the second server before that batch arrives.
 		second.hold("write", all...)
 		second.elect()
 		first.deliverHeld("write", all...)
@@ -92,14 +92,14 @@ func TestAWriteThatComesAfterAnotherPromiseIsRefused(t *testing.T) {
 		}
 		second.deliverHeld("write", all...)
 		if !second.isLeading() {
-			s.Error("the second replica does not lead, want it to")
+			s.Error("the second server does not lead, want it to")
 		}
 	})
 }
 
 func TestALateWriteOfADeadConnectionIsRefused(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		p := s.startManualReplica("leader")
+		p := s.startManualServer("leader")
 		p.elect()
 		p.hold("write", a)
 		p.write(quorum.Entry{"x", "late"})
@@ -121,28 +121,28 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 	// Each interrupt comes while the leader's message for one step of the reload of node c is held.
 	tests := []struct {
 		name            string
-		interrupt       func(s *scenario, leader *scriptedReplica, step string)
+		interrupt       func(s *scenario, leader *scriptedServer, step string)
 		reloadedByOther bool
 	}{
-		{name: "connection lost", interrupt: func(_ *scenario, leader *scriptedReplica, _ string) {
+		{name: "connection lost", interrupt: func(_ *scenario, leader *scriptedServer, _ string) {
 			leader.disconnect(c)
 			leader.reconnect(c)
 		}},
-		{name: "emptied", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
+		{name: "emptied", interrupt: func(s *scenario, leader *scriptedServer, step string) {
 			s.nodes[c].Forget()
 			leader.deliverHeld(step, c)
 			s.awaitReconnects()
 		}},
-		{name: "restarted", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
+		{name: "restarted", interrupt: func(s *scenario, leader *scriptedServer, step string) {
 			s.nodes[c].Restart(s.nodes[c].Snapshot())
 			leader.deliverHeld(step, c)
 			s.awaitReconnects()
 		}},
-		{name: "leader dies", interrupt: func(_ *scenario, leader *scriptedReplica, _ string) {
+		{name: "leader dies", interrupt: func(_ *scenario, leader *scriptedServer, _ string) {
 			leader.crash()
 		}},
-		{name: "replaced meanwhile", interrupt: func(s *scenario, leader *scriptedReplica, step string) {
-			s.startManualReplica("other").elect()
+		{name: "replaced meanwhile", interrupt: func(s *scenario, leader *scriptedServer, step string) {
+			s.startManualServer("other").elect()
 			leader.deliverHeld(step, c)
 		}, reloadedByOther: true},
 	}
@@ -152,7 +152,7 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 				runScenario(t, func(s *scenario) {
 					s.seedOldValue()
 					s.nodes[c].Forget()
-					leader := s.startManualReplica("leader")
+					leader := s.startManualServer("leader")
 					leader.hold(step, c)
 					leader.electWithFirstVoter(c)
 					var large []quorum.Entry
@@ -168,7 +168,7 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 					}
 
 					// The next leader's reload must not mix with what is left of the interrupted reload.
-					next := s.startManualReplica("next")
+					next := s.startManualServer("next")
 					next.electWithFirstVoter(c)
 					next.write(quorum.Entry{"x", "new"})
 					got, want := s.nodes[c].State(), s.nodes[a].State()
@@ -182,9 +182,9 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestTwoReplicasAtAFirstStart(t *testing.T) {
+func TestTwoServersAtAFirstStart(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		first, second := s.openReplica("first", quorum.OpenByHand), s.startManualReplica("second")
+		first, second := s.openServer("first", quorum.OpenByHand), s.startManualServer("second")
 		first.elect() // Its cold start now waits a second for reports.
 		second.elect()
 		second.mustCommit(quorum.Entry{"x", "new"})
@@ -200,13 +200,13 @@ func TestTwoReplicasAtAFirstStart(t *testing.T) {
 func TestAColdStartNeedsAllNodes(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		p := s.startManualReplica("leader")
+		p := s.startManualServer("leader")
 		p.hold("write", c)
 		p.elect()
 		p.mustCommit(quorum.Entry{"x", "new"}) // on a and b
 		p.crash()
 		s.nodes[a].Forget()
-		fresh := s.startManualReplica("fresh")
+		fresh := s.startManualServer("fresh")
 		fresh.disconnect(b)
 		fresh.elect()
 		if fresh.isLeading() {
@@ -221,11 +221,11 @@ func TestAColdStartNeedsAllNodes(t *testing.T) {
 func TestANodeThatWasAwayIsNotAskedForAnElectionThatIsOver(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		p := s.startManualReplica("loser")
+		p := s.startManualServer("loser")
 		p.disconnect(b, c)
 		s.awaitReconnects()
 		p.elect()
-		s.startManualReplica("winner").elect()
+		s.startManualServer("winner").elect()
 
 		p.reconnect(b)
 
@@ -242,7 +242,7 @@ func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 		s.seedOldValue()
 		s.nodes[b].DeleteKey("x")
 		s.nodes[c].DeleteKey("x")
-		p := s.startManualReplica("leader")
+		p := s.startManualServer("leader")
 		p.disconnect(a)
 		done := make(chan error)
 		go func() { done <- p.Recover(s.Context(), []string{"a"}) }()
@@ -262,7 +262,7 @@ func TestANodeThatWasGivenUpIsReloadedWhenItReturns(t *testing.T) {
 	})
 }
 
-// Nodes b and c are emptied, and a fresh replica recovers without node a. It has seen no earlier term, so only the
+// Nodes b and c are emptied, and a fresh server recovers without node a. It has seen no earlier term, so only the
 // nodes' clocks make its term larger than that of a. With a smaller term, the next leader would adopt the state of a.
 func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
 	runScenario(t, func(s *scenario) {
@@ -271,7 +271,7 @@ func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
 		s.nodes[c].Forget()
 		time.Sleep(time.Minute)
 		unreachable := func(context.Context, string, func() error) error { return errDisconnected }
-		fresh := s.openReplica("fresh", func(cfg quorum.Config) (*quorum.Replica, error) {
+		fresh := s.openServer("fresh", func(cfg quorum.Config) (*quorum.Server, error) {
 			cfg.Nodes[a].(*quorumtest.Wire).Set(unreachable)
 			return quorum.Open(cfg)
 		})
@@ -292,13 +292,13 @@ func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
 }
 
 // The old leader has committed x=new on nodes that are then emptied, so only its memory has that batch. The fresh
-// replica campaigns first, and must give way.
+// server campaigns first, and must give way.
 func TestALivingLeaderStopsAColdStart(t *testing.T) {
 	for name, lost := range map[string][]int{"a quorum is emptied": {a, b}, "all are emptied": all} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				s.seedOldValue()
-				old := s.openReplica("old", quorum.Open)
+				old := s.openServer("old", quorum.Open)
 				time.Sleep(5 * time.Second)
 				old.hold("write", c)
 				old.mustCommit(quorum.Entry{"x", "new"})
@@ -306,7 +306,7 @@ func TestALivingLeaderStopsAColdStart(t *testing.T) {
 				for _, n := range lost {
 					s.nodes[n].Forget()
 				}
-				fresh := s.openReplica("fresh", quorum.OpenByHand)
+				fresh := s.openServer("fresh", quorum.OpenByHand)
 				fresh.elect()
 				time.Sleep(5 * time.Second)
 
@@ -325,14 +325,14 @@ func TestALivingLeaderStopsAColdStart(t *testing.T) {
 
 func TestADeletedKeyIsNoticed(t *testing.T) {
 	// prepare returns a candidate that reaches a and b. Of those two, only a has the newest batch.
-	prepare := func(s *scenario) *scriptedReplica {
+	prepare := func(s *scenario) *scriptedServer {
 		s.seedOldValue()
-		p := s.startManualReplica("leader")
+		p := s.startManualServer("leader")
 		p.elect()
 		p.disconnect(b)
 		p.mustCommit(quorum.Entry{"x", "new"})
 		p.crash()
-		next := s.startManualReplica("next")
+		next := s.startManualServer("next")
 		next.disconnect(c)
 		return next
 	}
@@ -383,9 +383,9 @@ func TestADeletedKeyIsNoticed(t *testing.T) {
 func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+		first, second := s.startManualServer("first"), s.startManualServer("second")
 
-		// The first replica gets a batch onto a alone. It is too large to share a write with a later batch.
+		// The first server gets a batch onto a alone. It is too large to share a write with a later batch.
 		first.elect()
 		first.hold("write", b, c)
 		large := []quorum.Entry{{"x", "new"}}
@@ -394,13 +394,13 @@ func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
 		}
 		written := first.write(large...)
 
-		// The second replica gets a batch of a later term onto b alone.
+		// The second server gets a batch of a later term onto b alone.
 		second.disconnect(a)
 		second.hold("write", c)
 		second.elect()
 		second.crash()
 
-		// The first replica wins a third term with a and c. Node c gets the old batch, but not the first of that term.
+		// The first server wins a third term with a and c. Node c gets the old batch, but not the first of that term.
 		first.disconnect(b, c)
 		first.reconnect(c)
 		first.hold("write", c)
@@ -420,7 +420,7 @@ func TestAnOldBatchDoesNotCommitByItself(t *testing.T) {
 
 func TestAKeyThatIsDeletedAndMadeAgainInOneWrite(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		p := s.startManualReplica("leader")
+		p := s.startManualServer("leader")
 		p.elect()
 		p.write(quorum.Entry{"gone", "1"}, quorum.Entry{"back", "1"})
 
@@ -440,19 +440,19 @@ func TestAKeyThatIsDeletedAndMadeAgainInOneWrite(t *testing.T) {
 // numbers, and differ only in their clocks. The former leader must read the nodes' state, and not go on from its own.
 func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		old := s.startManualReplica("old")
+		old := s.startManualServer("old")
 		old.elect()
 		time.Sleep(100 * time.Millisecond) // This makes the clocks in the two leaders' batches differ.
 		old.write(quorum.Entry{"x", "old"})
 		old.write(quorum.Entry{"y", "old"})
 
-		// The nodes forget all, and give the same term to a fresh replica.
+		// The nodes forget all, and give the same term to a fresh server.
 		old.disconnect(all...)
 		for _, n := range all {
 			s.nodes[n].Forget()
 		}
 		s.term--
-		fresh := s.startManualReplica("fresh")
+		fresh := s.startManualServer("fresh")
 		fresh.elect()
 		fresh.mustCommit(quorum.Entry{"x", "new"})
 		fresh.crash()
@@ -483,7 +483,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
-				old := s.startManualReplica("old")
+				old := s.startManualServer("old")
 				old.elect()
 				// In virtual time, both leaders would otherwise write at the same nanosecond of their reigns.
 				time.Sleep(100 * time.Millisecond)
@@ -494,12 +494,12 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 				old.disconnect(all...)
 				snapshot := s.nodes[a].Snapshot()
 
-				// The nodes forget all, and give the same term to a fresh replica, which grants a lease of an hour.
+				// The nodes forget all, and give the same term to a fresh server, which grants a lease of an hour.
 				for _, n := range all {
 					s.nodes[n].Forget()
 				}
 				s.term--
-				fresh := s.startManualReplica("fresh")
+				fresh := s.startManualServer("fresh")
 				fresh.elect()
 				fresh.mustCommit(ttl(time.Hour))
 				fresh.crash()
@@ -515,7 +515,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 				next := old
 				if test.oldDies {
 					old.crash()
-					next = s.startManualReplica("next")
+					next = s.startManualServer("next")
 				}
 				next.reconnect(all...)
 				next.elect()
@@ -533,7 +533,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 // The nodes roll back to a snapshot with a lease of an hour. The leader knows that only leases of 30 s were left.
 func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		leader := s.startManualReplica("leader")
+		leader := s.startManualServer("leader")
 		leader.elect()
 		leader.write(ttl(time.Hour))
 		snapshot := s.nodes[a].Snapshot()
@@ -557,7 +557,7 @@ func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 func TestALaterTermBeatsALongerHistory(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
-		first, second := s.startManualReplica("first"), s.startManualReplica("second")
+		first, second := s.startManualServer("first"), s.startManualServer("second")
 		first.elect()
 		first.disconnect(b, c)
 		for range 10 {
@@ -576,7 +576,7 @@ func TestAReloadAcknowledgesOnlyWhatItCopied(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
 		s.nodes[c].Forget()
-		p := s.startManualReplica("first")
+		p := s.startManualServer("first")
 		p.hold("end", c)
 		p.electWithFirstVoter(c)
 		p.hold("write", b, c)

@@ -18,7 +18,7 @@ import (
 
 // This file has the basic tests of elections and replication, and the cluster on which the other test files build.
 
-// cluster is a list of nodes in memory, named a, b, c and so on. A test starts replicas on them.
+// cluster is a list of nodes in memory, named a, b, c and so on. A test starts servers on them.
 type cluster struct {
 	t     *testing.T
 	began time.Time
@@ -34,22 +34,22 @@ func newCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
-// replica is a quorum.Replica with one wire to each node. A test sets a fault on a wire to delay or fail the calls.
-type replica struct {
-	*quorum.Replica
+// server is a quorum.Server with one wire to each node. A test sets a fault on a wire to delay or fail the calls.
+type server struct {
+	*quorum.Server
 	name   string
 	wires  []*quorumtest.Wire
-	reigns chan *quorum.Reign // reigns gets each reign of the replica as it begins.
+	reigns chan *quorum.Reign // reigns gets each reign of the server as it begins.
 }
 
-func (c *cluster) start(name string, options ...func(*quorum.Config)) *replica {
+func (c *cluster) start(name string, options ...func(*quorum.Config)) *server {
 	return c.open(name, quorum.Open, options)
 }
 
 func (c *cluster) open(
-	name string, open func(quorum.Config) (*quorum.Replica, error), options []func(*quorum.Config),
-) *replica {
-	r := &replica{name: name, reigns: make(chan *quorum.Reign, 100)}
+	name string, open func(quorum.Config) (*quorum.Server, error), options []func(*quorum.Config),
+) *server {
+	r := &server{name: name, reigns: make(chan *quorum.Reign, 100)}
 	now := func() time.Duration { return time.Since(c.began) + time.Hour }
 	cfg := quorum.Config{ID: name, Announce: "http://" + name, Now: now}
 	for _, node := range c.nodes {
@@ -65,14 +65,14 @@ func (c *cluster) open(
 		o(&cfg)
 	}
 	var err error
-	if r.Replica, err = open(cfg); err != nil {
+	if r.Server, err = open(cfg); err != nil {
 		c.t.Fatal(err)
 	}
 	return r
 }
 
-// awaitReign waits for the replica's next reign.
-func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
+// awaitReign waits for the server's next reign.
+func (r *server) awaitReign(t *testing.T) *quorum.Reign {
 	t.Helper()
 	select {
 	case reign := <-r.reigns:
@@ -95,7 +95,7 @@ func write(t *testing.T, reign *quorum.Reign, entries ...quorum.Entry) {
 	}
 }
 
-// A first start waits a second for other replicas to report a loss, unless the replica is alone on a single node.
+// A first start waits a second for other servers to report a loss, unless the server is alone on a single node.
 func TestTheFirstStart(t *testing.T) {
 	for size, within := range map[int]time.Duration{1: 0, 3: 1200 * time.Millisecond, 5: 1200 * time.Millisecond} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
@@ -112,14 +112,14 @@ func TestTheFirstStart(t *testing.T) {
 					t.Errorf("grants pause until %v, want no pause", reign.RecoveryPauseUntil())
 				}
 				if leader, _ := r.Leader(); !leader.Self || leader.ID != "r1" || leader.Announce != "http://r1" {
-					t.Errorf("Leader = %+v, want this replica, r1 at http://r1", leader)
+					t.Errorf("Leader = %+v, want this server, r1 at http://r1", leader)
 				}
 			})
 		})
 	}
 }
 
-func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
+func TestServersThatStartTogetherAgreeSoon(t *testing.T) {
 	const starts = 50
 	var took time.Duration
 	for range starts {
@@ -146,14 +146,14 @@ func TestReplicasThatStartTogetherAgreeSoon(t *testing.T) {
 		})
 	}
 	took /= starts
-	if took > 1300*time.Millisecond { // A single replica takes 1.1 s.
+	if took > 1300*time.Millisecond { // A single server takes 1.1 s.
 		t.Errorf("it took %v on average, want at most 1.3s", took)
 	}
 }
 
 // The follower's calls take 1.9 s, just under their timeout of 2 s. So its news of the leader can be older than the
 // election timeout, which it must not take for the leader's silence.
-func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
+func TestAServerThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		leader := c.start("leader")
@@ -178,12 +178,12 @@ func TestAReplicaThatHearsLateLeavesTheLeaderAlone(t *testing.T) {
 
 func TestTheNextLeader(t *testing.T) {
 	for name, test := range map[string]struct {
-		end    func(*replica)
+		end    func(*server)
 		within time.Duration
 		why    string
 	}{
-		"after one that stops": {func(r *replica) { r.Close() }, 300 * time.Millisecond, "handover"},
-		"after one that dies": {func(r *replica) {
+		"after one that stops": {func(r *server) { r.Close() }, 300 * time.Millisecond, "handover"},
+		"after one that dies": {func(r *server) {
 			for _, w := range r.wires {
 				w.Set(quorumtest.Silence)
 			}
@@ -201,7 +201,7 @@ func TestTheNextLeader(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				leader, _ := second.Leader()
 				if leader.ID != "first" || leader.Announce != "http://first" || leader.Self {
-					t.Errorf("Leader = %+v, want the other replica, first at http://first", leader)
+					t.Errorf("Leader = %+v, want the other server, first at http://first", leader)
 				}
 				clock := reign.Clock()
 				began := time.Now()
@@ -314,7 +314,7 @@ func TestReadySaysWhyThereIsNoLeader(t *testing.T) {
 				if test.otherCluster != "" {
 					for _, node := range c.nodes {
 						conn, _ := node.Connect(t.Context())
-						vote := quorum.Promise{Term: 1, Replica: "x"}
+						vote := quorum.Promise{Term: 1, ServerID: "x"}
 						_, err := conn.Promise(t.Context(), vote, quorum.Cluster{Name: test.otherCluster})
 						if err != nil {
 							t.Fatal(err)
@@ -389,7 +389,7 @@ func TestTheNextLeaderPausesToo(t *testing.T) {
 	})
 }
 
-// The third replica starts after the first loss, so it knows the TTL of 30 s only if the second has stored it again.
+// The third server starts after the first loss, so it knows the TTL of 30 s only if the second has stored it again.
 func TestAPauseOutlivesASecondLossOfAllData(t *testing.T) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		c := newCluster(t, 3)

@@ -15,20 +15,20 @@ import (
 )
 
 // This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
-// hold, deliver or drop the messages between each replica and each node. Time passes only in sleeps. The embedded types
-// cluster and replica, from quorum_test.go, are the in-memory nodes and a quorum.Replica with a channel of its reigns.
+// hold, deliver or drop the messages between each server and each node. Time passes only in sleeps. The embedded types
+// cluster and server, from quorum_test.go, are the in-memory nodes and a quorum.Server with a channel of its reigns.
 
 // These are the indexes of the three nodes.
 const a, b, c = 0, 1, 2
 
 var all = []int{a, b, c}
 
-// scenario is a test with its three nodes, and the replicas that it has started.
+// scenario is a test with its three nodes, and the servers that it has started.
 type scenario struct {
 	*testing.T
 	*cluster
-	term     int64 // term is the term of the last election that the test started.
-	replicas []*scriptedReplica
+	term    int64 // term is the term of the last election that the test started.
+	servers []*scriptedServer
 }
 
 // runScenario runs a schedule on a new cluster, in virtual time.
@@ -37,7 +37,7 @@ func runScenario(t *testing.T, schedule func(*scenario)) {
 	testenv.VirtualTime(t, func(t *testing.T) {
 		s := &scenario{T: t, cluster: newCluster(t, 3), term: time.Now().Unix()}
 		defer func() {
-			for _, p := range s.replicas {
+			for _, p := range s.servers {
 				p.crash()
 			}
 		}()
@@ -45,49 +45,49 @@ func runScenario(t *testing.T, schedule func(*scenario)) {
 	})
 }
 
-// scriptedReplica is a replica whose messages to the nodes the test controls.
-type scriptedReplica struct {
-	*replica
+// scriptedServer is a server whose messages to the nodes the test controls.
+type scriptedServer struct {
+	*server
 	s         *scenario
 	gates     []*gate       // gates has one gate for each node.
 	lastReign *quorum.Reign // lastReign is its latest reign, as of the last call of isLeading.
 	stopped   bool
 }
 
-// startManualReplica starts a replica that campaigns only in elect, and writes no heartbeats. When no quorum of the
-// nodes is intact, this replica does not wait the usual second for other replicas.
-func (s *scenario) startManualReplica(name string) *scriptedReplica {
-	return s.openReplica(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
+// startManualServer starts a server that campaigns only in elect, and writes no heartbeats. When no quorum of the
+// nodes is intact, this server does not wait the usual second for other servers.
+func (s *scenario) startManualServer(name string) *scriptedServer {
+	return s.openServer(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
 }
 
-// startReplica starts a replica that holds elections by itself, and gives it the time to lead or to see the leader.
-func (s *scenario) startReplica(name string) *scriptedReplica {
-	p := s.openReplica(name, quorum.Open)
+// startServer starts a server that holds elections by itself, and gives it the time to lead or to see the leader.
+func (s *scenario) startServer(name string) *scriptedServer {
+	p := s.openServer(name, quorum.Open)
 	time.Sleep(3 * time.Second)
 	return p
 }
 
-// openReplica starts a replica with open, and puts a gate between it and each node.
-func (s *scenario) openReplica(
-	name string, open func(quorum.Config) (*quorum.Replica, error), options ...func(*quorum.Config),
-) *scriptedReplica {
-	p := &scriptedReplica{s: s}
+// openServer starts a server with open, and puts a gate between it and each node.
+func (s *scenario) openServer(
+	name string, open func(quorum.Config) (*quorum.Server, error), options ...func(*quorum.Config),
+) *scriptedServer {
+	p := &scriptedServer{s: s}
 	for range all {
 		p.gates = append(p.gates, &gate{held: map[string]*heldMessages{}})
 	}
-	p.replica = s.open(name, open, append(options, func(cfg *quorum.Config) {
+	p.server = s.open(name, open, append(options, func(cfg *quorum.Config) {
 		for i := range cfg.Nodes {
 			cfg.Nodes[i].(*quorumtest.Wire).Set(p.gates[i].intercept)
 		}
 	}))
-	s.replicas = append(s.replicas, p)
+	s.servers = append(s.servers, p)
 	synctest.Wait()
 	return p
 }
 
-// elect has the replica hold an election in a new term. It returns when the election is over, or is waiting for a held
+// elect has the server hold an election in a new term. It returns when the election is over, or is waiting for a held
 // message or for time to pass.
-func (p *scriptedReplica) elect() {
+func (p *scriptedServer) elect() {
 	p.s.term++
 	go p.Elect(p.s.Context(), p.s.term)
 	synctest.Wait()
@@ -95,15 +95,15 @@ func (p *scriptedReplica) elect() {
 
 // electWithFirstVoter holds an election in which the given node votes before the others. A node that has lost data is
 // reloaded, which gives it the leader's whole state, only if its vote arrives before the election is decided.
-func (p *scriptedReplica) electWithFirstVoter(first int) {
+func (p *scriptedServer) electWithFirstVoter(first int) {
 	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })
 	p.hold("promise", others...)
 	p.elect()
 	p.deliverHeld("promise", others...)
 }
 
-// isLeading reports whether the replica leads, as far as it knows.
-func (p *scriptedReplica) isLeading() bool {
+// isLeading reports whether the server leads, as far as it knows.
+func (p *scriptedServer) isLeading() bool {
 	for len(p.reigns) > 0 {
 		p.lastReign = <-p.reigns
 	}
@@ -119,7 +119,7 @@ func (p *scriptedReplica) isLeading() bool {
 }
 
 // write sends a batch. The result becomes true when it is committed.
-func (p *scriptedReplica) write(entries ...quorum.Entry) (committed *bool) {
+func (p *scriptedServer) write(entries ...quorum.Entry) (committed *bool) {
 	p.s.Helper()
 	if !p.isLeading() {
 		p.s.Fatalf("%s does not lead: %+v", p.name, p.Nodes())
@@ -131,7 +131,7 @@ func (p *scriptedReplica) write(entries ...quorum.Entry) (committed *bool) {
 }
 
 // mustCommit sends a batch, and ends the test unless that is committed at once.
-func (p *scriptedReplica) mustCommit(entries ...quorum.Entry) {
+func (p *scriptedServer) mustCommit(entries ...quorum.Entry) {
 	p.s.Helper()
 	committed := p.write(entries...)
 	if !*committed {
@@ -139,8 +139,8 @@ func (p *scriptedReplica) mustCommit(entries ...quorum.Entry) {
 	}
 }
 
-// crash stops the replica without a handover. Its held messages are lost.
-func (p *scriptedReplica) crash() {
+// crash stops the server without a handover. Its held messages are lost.
+func (p *scriptedServer) crash() {
 	if !p.stopped {
 		p.stopped = true
 		p.disconnect(all...)
@@ -148,21 +148,21 @@ func (p *scriptedReplica) crash() {
 	}
 }
 
-// disconnect drops the replica's held messages to these nodes, and fails all later ones.
-func (p *scriptedReplica) disconnect(nodes ...int) {
+// disconnect drops the server's held messages to these nodes, and fails all later ones.
+func (p *scriptedServer) disconnect(nodes ...int) {
 	for _, n := range nodes {
 		p.gates[n].reset(true /* disconnected */)
 	}
 }
 
-// reconnect is allowReconnect, and then waits until the replica is connected.
-func (p *scriptedReplica) reconnect(nodes ...int) {
+// reconnect is allowReconnect, and then waits until the server is connected.
+func (p *scriptedServer) reconnect(nodes ...int) {
 	p.allowReconnect(nodes...)
 	p.s.awaitReconnects()
 }
 
 // allowReconnect undoes disconnect and hold, and lets no time pass. Held messages are dropped.
-func (p *scriptedReplica) allowReconnect(nodes ...int) {
+func (p *scriptedServer) allowReconnect(nodes ...int) {
 	for _, n := range nodes {
 		p.gates[n].reset(false /* disconnected */)
 	}
@@ -170,14 +170,14 @@ func (p *scriptedReplica) allowReconnect(nodes ...int) {
 
 // hold delays the messages of a kind to some nodes until deliverHeld. The kinds are those of quorumtest.Fault, such as
 // "promise" for a vote, "check" for its confirmation, and "put" and "end" for a reload.
-func (p *scriptedReplica) hold(op string, nodes ...int) {
+func (p *scriptedServer) hold(op string, nodes ...int) {
 	for _, n := range nodes {
 		p.gates[n].hold(op)
 	}
 }
 
 // deliverHeld delivers the held messages of a kind, node by node, and holds no more of them.
-func (p *scriptedReplica) deliverHeld(op string, nodes ...int) {
+func (p *scriptedServer) deliverHeld(op string, nodes ...int) {
 	for _, n := range nodes {
 		held := p.gates[n].stopHolding(op)
 		if held != nil { // A disconnect may have dropped them.
@@ -187,13 +187,13 @@ func (p *scriptedReplica) deliverHeld(op string, nodes ...int) {
 	}
 }
 
-// awaitReconnects gives the replicas time to connect again to nodes that they have lost.
+// awaitReconnects gives the servers time to connect again to nodes that they have lost.
 func (s *scenario) awaitReconnects() {
-	time.Sleep(300 * time.Millisecond) // A replica dials and polls every 250 ms.
+	time.Sleep(300 * time.Millisecond) // A server dials and polls every 250 ms.
 	synctest.Wait()
 }
 
-// gate passes, holds or drops the messages from one replica to one node.
+// gate passes, holds or drops the messages from one server to one node.
 type gate struct {
 	mu           sync.Mutex
 	disconnected bool
@@ -262,22 +262,22 @@ func (g *gate) reset(disconnected bool) {
 	clear(g.held)
 }
 
-// seedOldValue has a replica commit x=old and a longest TTL of 30s on all nodes, and crash.
+// seedOldValue has a server commit x=old and a longest TTL of 30s on all nodes, and crash.
 func (s *scenario) seedOldValue() {
-	p := s.startManualReplica("before")
+	p := s.startManualServer("before")
 	p.elect()
 	p.mustCommit(quorum.Entry{"x", "old"}, quorum.Entry{quorum.KeyLongest, "30000"})
 	p.crash()
 }
 
-// expectNextLeaderHas crashes all replicas and elects a new one, which reaches only the given nodes. In its state, the
+// expectNextLeaderHas crashes all servers and elects a new one, which reaches only the given nodes. In its state, the
 // key "x" must have the value x.
 func (s *scenario) expectNextLeaderHas(x string, nodes ...int) {
 	s.Helper()
-	for _, p := range s.replicas {
+	for _, p := range s.servers {
 		p.crash()
 	}
-	next := s.startManualReplica("next")
+	next := s.startManualServer("next")
 	for _, n := range all {
 		if !slices.Contains(nodes, n) {
 			next.disconnect(n)

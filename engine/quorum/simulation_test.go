@@ -19,9 +19,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// Three replicas run on in-memory nodes in virtual time, while links fail, replicas crash and nodes lose data. While a
+// Three servers run on in-memory nodes in virtual time, while links fail, servers crash and nodes lose data. While a
 // quorum keeps its data, no committed entry may be lost. Otherwise the next leader must pause grants until the lost
-// leases have expired. The types cluster and replica are in quorum_test.go.
+// leases have expired. The types cluster and server are in quorum_test.go.
 
 // simSeeds adds the flags that choose the seeds. The default is 50 seeds, from 1 on.
 var simSeeds = testenv.SeedFlags("./engine/quorum", 1, testenv.Seeds(50))
@@ -81,7 +81,7 @@ type checkedReign struct {
 	commits     int
 }
 
-// lead is the Config.Lead of the replica name. It appends to the log until the reign ends, and checks each commit.
+// lead is the Config.Lead of the server name. It appends to the log until the reign ends, and checks each commit.
 func (c *commitChecker) lead(reign *quorum.Reign, name string) {
 	pausedUntil := time.Now().Add(reign.RecoveryPauseUntil() - reign.Clock())
 	r := &checkedReign{Reign: reign, state: reign.State(), pausedUntil: pausedUntil}
@@ -190,8 +190,8 @@ func (c *commitChecker) commitCount() int {
 	return c.commits
 }
 
-// awaitStateSeenByAll waits until every replica has seen that the cluster has a state, which split votes can delay
-// beyond warmUp. To a replica that never saw one, nodes that all forgot look like those of a new cluster, and
+// awaitStateSeenByAll waits until every server has seen that the cluster has a state, which split votes can delay
+// beyond warmUp. To a server that never saw one, nodes that all forgot look like those of a new cluster, and
 // guarantees.md promises no pause.
 func (c *commitChecker) awaitStateSeenByAll() {
 	for c.commitCount() == 0 {
@@ -201,7 +201,7 @@ func (c *commitChecker) awaitStateSeenByAll() {
 		}
 		time.Sleep(time.Second)
 	}
-	time.Sleep(time.Second) // Each replica polls the nodes four times meanwhile.
+	time.Sleep(time.Second) // Each server polls the nodes four times meanwhile.
 }
 
 // recordEntry records a committed entry, and checks that its position had no other before.
@@ -212,7 +212,7 @@ func (c *commitChecker) recordEntry(r *checkedReign, i int, id string) {
 	c.entries[i], c.length = id, max(c.length, i+1)
 }
 
-// linkFaults is the state of the network between one replica and one node.
+// linkFaults is the state of the network between one server and one node.
 type linkFaults struct {
 	mu           sync.Mutex
 	random       *rand.Rand
@@ -263,16 +263,16 @@ func (f *linkFaults) fault(ctx context.Context, op string, deliver func() error)
 	}
 }
 
-// simulation is one run of TestSimulation: three replicas, the nodes, and the network between them.
+// simulation is one run of TestSimulation: three servers, the nodes, and the network between them.
 type simulation struct {
 	*cluster
 	random    *rand.Rand
 	checker   *commitChecker
-	log       warningCounter // log counts the replicas' warnings that data was lost.
-	replicas  [3]*replica
-	links     [3][]*linkFaults  // links is indexed by replica, then by node.
+	log       warningCounter // log counts the servers' warnings that data was lost.
+	servers   [3]*server
+	links     [3][]*linkFaults  // links is indexed by server, then by node.
 	snapshots []quorum.Snapshot // snapshots has an old state of each node, from which it may restart.
-	started   int               // started counts the replicas, which gives each a new ID.
+	started   int               // started counts the servers, which gives each a new ID.
 }
 
 // simulate injects 150 random faults. The checker follows each commit meanwhile.
@@ -289,16 +289,16 @@ func simulate(t *testing.T, seed uint64) {
 		s.injectFault()
 	}
 
-	for i := range s.replicas {
+	for i := range s.servers {
 		s.heal(i)
 	}
 	time.Sleep(15 * time.Second) // Elections settle, after which commits must go on.
 	commits := checker.commitCount()
 	time.Sleep(5 * time.Second)
 	if checker.commitCount() <= commits {
-		t.Errorf("nothing is committed after the faults: %v", s.replicas[0].Nodes())
+		t.Errorf("nothing is committed after the faults: %v", s.servers[0].Nodes())
 	}
-	for _, r := range s.replicas {
+	for _, r := range s.servers {
 		r.Close()
 	}
 	time.Sleep(time.Minute) // Late messages arrive.
@@ -312,7 +312,7 @@ func simulate(t *testing.T, seed uint64) {
 		s.size, checker.mayLoseQuorum, checker.commits, len(checker.clockOffsets), checker.coldStarts)
 }
 
-// newSimulation chooses a cluster by the seed, and starts its replicas.
+// newSimulation chooses a cluster by the seed, and starts its servers.
 func newSimulation(t *testing.T, seed uint64) *simulation {
 	random := rand.New(rand.NewPCG(seed, 0))
 	size := []int{3, 3, 5}[random.IntN(3)]
@@ -328,20 +328,20 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 		s.checker.filler = fillerEntries(6000)
 	}
 	rtt := []time.Duration{0, 0, 0, 40, 150}[seed%5] * time.Millisecond
-	for i := range s.replicas {
+	for i := range s.servers {
 		for range size {
 			linkRandom := rand.New(rand.NewPCG(seed, random.Uint64()))
 			link := &linkFaults{random: linkRandom, delayMax: time.Millisecond, rtt: rtt}
 			s.links[i] = append(s.links[i], link)
 		}
-		s.startReplica(i)
+		s.startServer(i)
 	}
 	return s
 }
 
-func (s *simulation) startReplica(i int) {
+func (s *simulation) startServer(i int) {
 	s.started++
-	s.replicas[i] = s.start(fmt.Sprintf("r%d-%d", i, s.started), func(cfg *quorum.Config) {
+	s.servers[i] = s.start(fmt.Sprintf("r%d-%d", i, s.started), func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			node.(*quorumtest.Wire).Set(s.links[i][n].fault)
 		}
@@ -350,24 +350,24 @@ func (s *simulation) startReplica(i int) {
 	})
 }
 
-// isolate cuts replica i off from all nodes.
+// isolate cuts server i off from all nodes.
 func (s *simulation) isolate(i int) {
 	for _, link := range s.links[i] {
 		link.set(true /* disconnected */, 0, 0)
 	}
 }
 
-// heal ends all faults between replica i and the nodes.
+// heal ends all faults between server i and the nodes.
 func (s *simulation) heal(i int) {
 	for _, link := range s.links[i] {
 		link.set(false /* disconnected */, time.Millisecond, 0)
 	}
 }
 
-// injectFault does one random thing to a random replica i, a random node n, or the link between them.
+// injectFault does one random thing to a random server i, a random node n, or the link between them.
 func (s *simulation) injectFault() {
 	random := s.random
-	i, n := random.IntN(len(s.replicas)), random.IntN(s.size)
+	i, n := random.IntN(len(s.servers)), random.IntN(s.size)
 	switch random.IntN(13) {
 	case 0, 1: // One link breaks, or gets slow and loses messages.
 		disconnected := random.IntN(2) == 0
@@ -376,20 +376,20 @@ func (s *simulation) injectFault() {
 		s.links[i][n].set(disconnected, delayMax, lossRate)
 	case 2:
 		s.isolate(i)
-	case 3: // The replica is frozen or slow.
+	case 3: // The server is frozen or slow.
 		for _, link := range s.links[i] {
 			link.set(false /* disconnected */, time.Duration(random.IntN(3000))*time.Millisecond, 0)
 		}
 	case 4, 5, 6:
 		s.heal(i)
-	case 7: // The replica crashes, and a new one starts.
+	case 7: // The server crashes, and a new one starts.
 		if s.checker.mayLoseQuorum {
 			return // The new one could not report the leases that the nodes lose.
 		}
 		s.isolate(i)
-		s.replicas[i].Close()
+		s.servers[i].Close()
 		s.heal(i)
-		s.startReplica(i)
+		s.startServer(i)
 	case 8:
 		s.snapshots[n] = s.nodes[n].Snapshot()
 	case 9: // All nodes lose data, or all but one.
@@ -423,19 +423,19 @@ func (s *simulation) loseData(n int) {
 	}
 }
 
-// strandLeader lets the leader reach only node n, and the other replicas only the other nodes. If a successor commits
+// strandLeader lets the leader reach only node n, and the other servers only the other nodes. If a successor commits
 // within 5 s, it is cut off, and all other links heal. The next election must then prefer the later term on the other
 // nodes to the longer history on n.
 func (s *simulation) strandLeader(n int) {
-	replicas := s.replicas[:]
-	reach := func(reaches func(replica, node int) bool) {
+	servers := s.servers[:]
+	reach := func(reaches func(server, node int) bool) {
 		for i, links := range s.links {
 			for node, link := range links {
 				link.set(!reaches(i, node), time.Millisecond, 0)
 			}
 		}
 	}
-	first := slices.IndexFunc(replicas, (*replica).isLeader)
+	first := slices.IndexFunc(servers, (*server).isLeader)
 	if first < 0 {
 		return
 	}
@@ -447,7 +447,7 @@ func (s *simulation) strandLeader(n int) {
 	})
 	for range 50 {
 		time.Sleep(100 * time.Millisecond)
-		second := slices.IndexFunc(replicas, func(r *replica) bool { return r != replicas[first] && r.isLeader() })
+		second := slices.IndexFunc(servers, func(r *server) bool { return r != servers[first] && r.isLeader() })
 		if second >= 0 {
 			reach(func(i, _ int) bool { return i != second })
 			return
@@ -455,7 +455,7 @@ func (s *simulation) strandLeader(n int) {
 	}
 }
 
-func (r *replica) isLeader() bool {
+func (r *server) isLeader() bool {
 	leader, _ := r.Leader()
 	return leader.Self
 }

@@ -30,10 +30,10 @@ func (c *cluster) rebootNodes() {
 	}
 }
 
-// lead elects a new replica. prepare may hold its messages first.
-func (s *scenario) lead(name string, prepare ...func(*scriptedReplica)) *scriptedReplica {
+// lead elects a new server. prepare may hold its messages first.
+func (s *scenario) lead(name string, prepare ...func(*scriptedServer)) *scriptedServer {
 	s.Helper()
-	p := s.startManualReplica(name)
+	p := s.startManualServer(name)
 	for _, f := range prepare {
 		f(p)
 	}
@@ -44,10 +44,10 @@ func (s *scenario) lead(name string, prepare ...func(*scriptedReplica)) *scripte
 	return p
 }
 
-func holdSaves(p *scriptedReplica) { p.hold("save", all...) }
+func holdSaves(p *scriptedServer) { p.hold("save", all...) }
 
-// stop stops the replica cleanly.
-func (p *scriptedReplica) stop() {
+// stop stops the server cleanly.
+func (p *scriptedServer) stop() {
 	p.stopped = true
 	p.Close()
 }
@@ -60,14 +60,14 @@ func (s *scenario) spendAndStop() {
 	p.stop()
 }
 
-func (p *scriptedReplica) expectBudgetsKept(want bool) {
+func (p *scriptedServer) expectBudgetsKept(want bool) {
 	p.s.Helper()
 	if got := p.lastReign.State()[quorum.KeyIncomplete] == ""; got != want {
 		p.s.Errorf("%s keeps the budgets: %t, want %t", p.name, got, want)
 	}
 }
 
-func (p *scriptedReplica) expectAwaitsSave(want bool) {
+func (p *scriptedServer) expectAwaitsSave(want bool) {
 	p.s.Helper()
 	if got := p.lastReign.AwaitsSave() != nil; got != want {
 		p.s.Errorf("%s awaits a save: %t, want %t", p.name, got, want)
@@ -107,7 +107,7 @@ func TestNodesWithoutSnapshotsAreNotEvenPolledAfterAHandover(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.lead("first").stop()
 
-		s.lead("second", func(p *scriptedReplica) { p.hold("record", all...) }).expectAwaitsSave(false)
+		s.lead("second", func(p *scriptedServer) { p.hold("record", all...) }).expectAwaitsSave(false)
 	})
 }
 
@@ -115,7 +115,7 @@ func TestNodesWithoutSnapshotsAreNotEvenPolledAfterAHandover(t *testing.T) {
 func TestASnapshotFromJustBeforeTheFirstBatchIsReplaced(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.spendAndStop()
-		second := s.startManualReplica("second")
+		second := s.startManualServer("second")
 		holdSaves(second)
 		second.hold("promise", c)
 		second.hold("write", b)
@@ -133,9 +133,9 @@ func TestASnapshotFromJustBeforeTheFirstBatchIsReplaced(t *testing.T) {
 }
 
 func TestTheDutyToSavePassesToTheNextLeader(t *testing.T) {
-	for name, end := range map[string]func(*scriptedReplica){
-		"after a crash": (*scriptedReplica).crash,
-		"after a stop": func(p *scriptedReplica) {
+	for name, end := range map[string]func(*scriptedServer){
+		"after a crash": (*scriptedServer).crash,
+		"after a stop": func(p *scriptedServer) {
 			time.Sleep(time.Second) // Polls show the nodes' present counts of saves.
 			p.stop()
 		},
@@ -144,7 +144,7 @@ func TestTheDutyToSavePassesToTheNextLeader(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				s.spendAndStop()
 				s.saveToDisk(all...)
-				end(s.lead("second", (*scriptedReplica).failSaves))
+				end(s.lead("second", (*scriptedServer).failSaves))
 
 				s.lead("third", holdSaves).expectAwaitsSave(true)
 			})
@@ -153,7 +153,7 @@ func TestTheDutyToSavePassesToTheNextLeader(t *testing.T) {
 }
 
 // failSaves makes the nodes answer each request to save with a failure.
-func (p *scriptedReplica) failSaves() {
+func (p *scriptedServer) failSaves() {
 	for i, wire := range p.wires {
 		wire.Set(func(ctx context.Context, op string, deliver func() error) error {
 			if op == "save" {
@@ -168,7 +168,7 @@ func TestAnOperatorEndsTheWaitForASaveThatFails(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.spendAndStop()
 		s.saveToDisk(all...)
-		second := s.lead("second", (*scriptedReplica).failSaves)
+		second := s.lead("second", (*scriptedServer).failSaves)
 		time.Sleep(time.Second)
 		second.expectAwaitsSave(true)
 
@@ -230,7 +230,7 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 		first.mustCommit(quorum.Entry{quorum.KeyLongest, "30000"})
 		first.crash()
 		s.rebootNodes()
-		expectFloor := func(p *scriptedReplica, want time.Duration) {
+		expectFloor := func(p *scriptedServer, want time.Duration) {
 			t.Helper()
 			reign := p.lastReign
 			if got := max(0, reign.LimitsPauseUntil()-reign.Clock()).Round(time.Second); got != want || reign.RecoveryPauseUntil() != 0 {
@@ -335,7 +335,7 @@ func TestAFollowerThatSawTheClusterWorkNeedsNoFloor(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		first := s.lead("first")
 		first.mustCommit(quorum.Entry{"x", "old"})
-		follower := s.startManualReplica("follower")
+		follower := s.startManualServer("follower")
 		s.saveToDisk(all...)
 		first.crash()
 		s.rebootNodes()

@@ -199,7 +199,7 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
 	ours, foreign, hosts := redistest.StartCluster(t, 1, 0)[0], redistest.StartCluster(t, 1, 0)[0], &fakeDNS{}
-	start := func(x, y string) *quorum.Replica {
+	start := func(x, y string) *quorum.Server {
 		hosts.point("x", x)
 		hosts.point("y", y)
 		n := newNode(t, redisnode.Config{Addr: "redis+cluster://x+y", Dialer: hosts})
@@ -209,7 +209,7 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 		t.Cleanup(r.Close)
 		return r
 	}
-	expectWaitingFor := func(r *quorum.Replica, host string) {
+	expectWaitingFor := func(r *quorum.Server, host string) {
 		t.Helper()
 		testenv.Await(t, "it waits for "+host, func() (any, bool) {
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -221,7 +221,7 @@ func TestAnEmptyStoreIsUsedOnlyOnceEveryListedMemberHasAnswered(t *testing.T) {
 			return err, strings.Contains(err.Error(), "waiting for "+host+" to answer")
 		})
 	}
-	awaitLeadAndClose := func(r *quorum.Replica) {
+	awaitLeadAndClose := func(r *quorum.Server) {
 		t.Helper()
 		testenv.Await(t, "it leads", func() (any, bool) {
 			leader, _ := r.Leader()

@@ -78,14 +78,14 @@ func TestAForeignKeyThatIsCreatedAfterConnectingIsNoticed(t *testing.T) {
 
 func TestAMajorityServesBesideANodeWithForeignData(t *testing.T) {
 	servers := []*redistest.Server{redistest.Start(t), redistest.Start(t), redistest.Start(t)}
-	first := startReplica(t, servers...)
+	first := startPermitd(t, servers...)
 	for _, server := range servers {
 		server.Await("1", "HEXISTS", "permitd:state", "checksum")
 	}
 	first.Close()
 	replaceWithForeignHash(servers[0])
 
-	next := startReplica(t, servers...)
+	next := startPermitd(t, servers...)
 
 	commit(t, testenv.Receive(t, "the next reign", next.reigns), map[string]string{"lease": "held"})
 	testenv.AwaitText(t, "its key permitd:state", func() string { return next.Nodes()[0].Reason })

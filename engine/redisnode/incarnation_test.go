@@ -71,7 +71,7 @@ func TestAllServersAgreeThatARepairedNodeIsIntact(t *testing.T) {
 			term := int64(1)
 			vote := func(conn quorum.Conn) quorum.Record {
 				term++
-				record, err := conn.Promise(t.Context(), quorum.Promise{Term: term, Replica: "me"}, quorum.Cluster{Name: "a"})
+				record, err := conn.Promise(t.Context(), quorum.Promise{Term: term, ServerID: "me"}, quorum.Cluster{Name: "a"})
 				testenv.NoError(t, err)
 				return record
 			}

@@ -67,7 +67,7 @@ func TestAnAddressThatStraysToAnotherInstallationHarmsNeither(t *testing.T) {
 	store(t, map[string]string{"lease": "of production", quorum.KeyInstallation: bornAgo(year, "p")}, production)
 	before := hashOf(t, production)
 	var name hostName
-	leader := startReplicaOn(t, name.nodeAt(t, staging))
+	leader := startPermitdOn(t, name.nodeAt(t, staging))
 	first := testenv.Receive(t, "the first reign", leader.reigns)
 	commit(t, first, map[string]string{"lease": "of staging", quorum.KeyLongest: "3600000"})
 	awaitPolls(t, staging, 2) // The second poll begins when the first has shown the installation.

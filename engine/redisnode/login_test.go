@@ -183,7 +183,8 @@ func TestAVoteAlsoWarnsOfTheLoginFile(t *testing.T) {
 	path := loginFile(t, "s3cret")
 	n := newNode(t, redisnode.Config{Addr: redistest.Start(t, "--requirepass", "s3cret").Addr + "?login_file=" + path})
 	testenv.NoError(t, os.Remove(path))
-	record, err := connect(t, n).Promise(t.Context(), quorum.Promise{Term: 1, Replica: "me"}, quorum.Cluster{Name: "a"})
+	vote := quorum.Promise{Term: 1, ServerID: "me"}
+	record, err := connect(t, n).Promise(t.Context(), vote, quorum.Cluster{Name: "a"})
 	if err != nil || !strings.Contains(record.Warning, fallback) {
 		t.Errorf("got the error %v and the warning %q, want only the warning %q", err, record.Warning, fallback)
 	}

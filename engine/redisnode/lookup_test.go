@@ -84,7 +84,7 @@ func TestAMasterThatMostSentinelsHaveReplacedDoesNotVote(t *testing.T) {
 	}
 	replace(sentinels[1]) // Two of three Sentinels now name the next master.
 	_, _, _, confirmErr := confirming.Read(t.Context(), vote, "", true /* check only */)
-	_, promiseErr := promising.Promise(t.Context(), quorum.Promise{Term: 9, Replica: "me"}, quorum.Cluster{Name: "a"})
+	_, promiseErr := promising.Promise(t.Context(), quorum.Promise{Term: 9, ServerID: "me"}, quorum.Cluster{Name: "a"})
 	var pollErr error
 	testenv.Await(t, "a poll fails", func() (record quorum.Record, failed bool) {
 		record, pollErr = polling.Record(t.Context())

@@ -134,7 +134,7 @@ func TestARestartIsDetectedIfInfoLacksTheRunID(t *testing.T) {
 func TestANewReplicationIDCausesNoPauseIfInfoLacksTheRunID(t *testing.T) {
 	server := redistest.Start(t, "--enable-debug-command", "yes")
 	proxy := &redistest.Server{Addr: disguise(t, server, "\nrun_id:", "\nother:")}
-	leader := startReplica(t, proxy)
+	leader := startPermitd(t, proxy)
 	first := testenv.Receive(t, "the first reign", leader.reigns)
 	commit(t, first, map[string]string{"lease": "held", quorum.KeyLongest: "3600000", quorum.KeyFollowers: ""})
 

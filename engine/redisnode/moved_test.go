@@ -72,7 +72,7 @@ func TestAConnectionEndsWhenItsAddressLeadsToAnotherPrimary(t *testing.T) {
 			}
 			stale := connect(t, nodeAt(t, primary.Addr))
 			if record, err := stale.Record(t.Context()); err != nil || record.Remembers || !record.Left {
-				t.Errorf("a replica that still finds the old primary gets %+v, %v; want a node that is out and left",
+				t.Errorf("a server that still finds the old primary gets %+v, %v; want a node that is out and left",
 					record, err)
 			}
 		})
@@ -170,7 +170,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 	}{
 		{name: "it had the address before", wasUsed: true, batch: 9},
 		{name: "it has an older batch", batch: 4},
-		{name: "another replica has loaded it", batch: 9, remembers: true},
+		{name: "another server has loaded it", batch: 9, remembers: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -196,7 +196,7 @@ func TestAPrimaryToWhichTheAddressMovesCountsOnlyIfItMayBeCurrent(t *testing.T) 
 			}
 			others, err := connect(t, nodeAt(t, next.Addr)).Record(t.Context())
 			if err != nil || record.Remembers != test.remembers || others.Remembers != test.remembers {
-				t.Errorf("it remembers: %t, and for other replicas: %t, %v; want %t",
+				t.Errorf("it remembers: %t, and for other servers: %t, %v; want %t",
 					record.Remembers, others.Remembers, err, test.remembers)
 			}
 			if others.Left {
@@ -220,7 +220,7 @@ func TestTheMarkOfAPrimaryThatWasLeftEndsWhenItIsTheNodeAgain(t *testing.T) {
 			mustRecord(t, connect(t, follower))
 			name.server.Store(old)
 			if record := mustRecord(t, connect(t, follower)); record.Left || record.Remembers {
-				t.Errorf("the replica that comes back gets %+v, want a node that is out, and not left", record)
+				t.Errorf("the server that comes back gets %+v, want a node that is out, and not left", record)
 			}
 		},
 		"it is reloaded": func(t *testing.T, _ *hostName, _ *redisnode.Node, old *redistest.Server) {
@@ -258,7 +258,7 @@ func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 		{"a poll", "a vote"},
 		{"its own write", "a poll"},
 	} {
-		name := fmt.Sprintf("a replica knows the batch from %s, and learns of the loss from %s",
+		name := fmt.Sprintf("a server knows the batch from %s, and learns of the loss from %s",
 			test.knows, test.learns)
 		t.Run(name, func(t *testing.T) {
 			server.Do("FLUSHALL")
@@ -280,13 +280,13 @@ func TestAServerThatShowsAnOlderBatchThanBeforeHasLostData(t *testing.T) {
 				record = mustRecord(t, conn)
 			} else {
 				var err error
-				nextVote := quorum.Promise{Term: vote.Term + 1, Replica: "next"}
+				nextVote := quorum.Promise{Term: vote.Term + 1, ServerID: "next"}
 				record, err = conn.Promise(t.Context(), nextVote, quorum.Cluster{Name: "a"})
 				testenv.NoError(t, err)
 			}
 			others := mustRecord(t, connect(t, nodeAt(t, server.Addr)))
 			if record.Remembers || others.Remembers || others.Left {
-				t.Errorf("it remembers: %t, and other replicas get %+v; want a node that is out, and not left",
+				t.Errorf("it remembers: %t, and other servers get %+v; want a node that is out, and not left",
 					record.Remembers, others)
 			}
 		})

@@ -23,13 +23,13 @@ type condition struct {
 	mutants            map[string]string
 }
 
-// promiseMutants are for the check with which four scripts begin. A promise is "term run replica".
+// promiseMutants are for the check with which four scripts begin. A promise is "term run server_id".
 var promiseMutants = map[string]string{
 	"removed":                  "false",
 	"passes without a promise": "promised and promised ~= ARGV[1]",
 	"ignores the term":         "string.match(promised or '', ' .*') ~= string.match(ARGV[1], ' .*')",
 	"ignores the run":          "string.gsub(promised or '', ' %S+', '', 1) ~= string.gsub(ARGV[1], ' %S+', '', 1)",
-	"ignores the replica":      "string.match(promised or '', '^%d+ %S+') ~= string.match(ARGV[1], '^%d+ %S+')",
+	"ignores the server":       "string.match(promised or '', '^%d+ %S+') ~= string.match(ARGV[1], '^%d+ %S+')",
 }
 
 // sizeMutants are for the test that a hash has as many fields as it should.

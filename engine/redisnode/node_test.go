@@ -86,7 +86,7 @@ func connectAndLoad(t testing.TB, n *redisnode.Node) (quorum.Conn, quorum.Promis
 	}
 	t.Cleanup(func() { _ = conn.Close() }) // A test may have broken the connection.
 	record, err := conn.Record(t.Context())
-	vote, last := quorum.Promise{Term: record.Promised.Term + 1, Replica: "me"}, quorum.Last{Term: 1, Number: 1}
+	vote, last := quorum.Promise{Term: record.Promised.Term + 1, ServerID: "me"}, quorum.Last{Term: 1, Number: 1}
 	if err == nil {
 		_, err = conn.Promise(t.Context(), vote, quorum.Cluster{Name: "a"})
 	}

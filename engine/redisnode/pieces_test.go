@@ -48,25 +48,25 @@ func newNodes(t *testing.T, servers ...*redistest.Server) (nodes []quorum.Node) 
 	return nodes
 }
 
-// replica is a quorum.Replica with its reigns and its log.
-type replica struct {
-	*quorum.Replica
+// permitdServer is a quorum.Server with its reigns and its log.
+type permitdServer struct {
+	*quorum.Server
 	reigns  chan *quorum.Reign
 	logPath string
 }
 
-func startReplica(t *testing.T, servers ...*redistest.Server) *replica {
+func startPermitd(t *testing.T, servers ...*redistest.Server) *permitdServer {
 	t.Helper()
-	return startReplicaOn(t, newNodes(t, servers...)...)
+	return startPermitdOn(t, newNodes(t, servers...)...)
 }
 
-func startReplicaOn(t *testing.T, nodes ...quorum.Node) *replica {
+func startPermitdOn(t *testing.T, nodes ...quorum.Node) *permitdServer {
 	t.Helper()
-	r := &replica{reigns: make(chan *quorum.Reign, 100), logPath: filepath.Join(t.TempDir(), "log")}
+	r := &permitdServer{reigns: make(chan *quorum.Reign, 100), logPath: filepath.Join(t.TempDir(), "log")}
 	logFile, err := os.Create(r.logPath)
 	testenv.NoError(t, err)
 	t.Cleanup(func() { _ = logFile.Close() })
-	r.Replica, err = quorum.Open(quorum.Config{
+	r.Server, err = quorum.Open(quorum.Config{
 		Nodes: nodes,
 		Hasty: true,
 		Log:   slog.New(slog.NewTextHandler(logFile, nil)),
@@ -80,7 +80,7 @@ func startReplicaOn(t *testing.T, nodes ...quorum.Node) *replica {
 	return r
 }
 
-func (r *replica) log() string {
+func (r *permitdServer) log() string {
 	text, _ := os.ReadFile(r.logPath) // A test that waits for a text shows the empty log.
 	return string(text)
 }
@@ -98,7 +98,7 @@ func commit(t *testing.T, reign *quorum.Reign, state map[string]string) {
 // store leaves a state on an empty Redis.
 func store(t *testing.T, state map[string]string, server *redistest.Server) {
 	t.Helper()
-	r := startReplica(t, server)
+	r := startPermitd(t, server)
 	commit(t, testenv.Receive(t, "the first reign", r.reigns), state)
 	r.Close()
 }
@@ -124,7 +124,7 @@ func TestAStateIsMovedElectedAndBackedUpDespiteRedisLimitsForAClient(t *testing.
 
 			move := quorum.MoveConfig{From: newNodes(t, from), To: newNodes(t, to)}
 			testenv.NoError(t, quorum.Move(t.Context(), move))
-			reign := testenv.Receive(t, "a reign on the new node", startReplica(t, to).reigns)
+			reign := testenv.Receive(t, "a reign on the new node", startPermitd(t, to).reigns)
 
 			expectEntries(t, reign.State(), want)
 			expectEntries(t, reign.Snapshot().State, want)
@@ -148,7 +148,7 @@ func TestARestoreWritesSmallerPiecesAfterRedisDroppedOne(t *testing.T) {
 	})
 
 	testenv.NoError(t, err)
-	expectEntries(t, testenv.Receive(t, "a reign", startReplica(t, server).reigns).State(), want)
+	expectEntries(t, testenv.Receive(t, "a reign", startPermitd(t, server).reigns).State(), want)
 }
 
 // In a scrub, the leader reads a node's whole state to verify its checksum, and reloads the node if that is wrong.
@@ -157,7 +157,7 @@ func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
 	t.Parallel()
 	limits := slices.Concat(clientLimits["client memory"], clientLimits["output buffer"])
 	damaged, emptied := redistest.Start(t, limits...), redistest.Start(t, limits...)
-	r := startReplica(t, damaged, emptied, redistest.Start(t))
+	r := startPermitd(t, damaged, emptied, redistest.Start(t))
 	reign := testenv.Receive(t, "the first reign", r.reigns)
 	// No scrub begins while a node is away, so the first scrub will find the damage.
 	emptied.Kill()
@@ -179,7 +179,7 @@ func TestNodesAreReloadedAndScrubbedDespiteRedisLimitsForAClient(t *testing.T) {
 func TestBatchesThatRedisDropsTogetherAreWrittenApart(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--maxmemory-clients", "300kb", "--appendonly", "yes", "--appendfsync", "always")
-	r := startReplica(t, server)
+	r := startPermitd(t, server)
 	reign := testenv.Receive(t, "the first reign", r.reigns)
 	const batches = 200
 
@@ -195,7 +195,7 @@ func TestBatchesThatRedisDropsTogetherAreWrittenApart(t *testing.T) {
 func TestOneBatchThatRedisKeepsDroppingArrivesInAReload(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t, "--maxmemory-clients", "300kb")
-	reign := testenv.Receive(t, "the first reign", startReplica(t, server).reigns)
+	reign := testenv.Receive(t, "the first reign", startPermitd(t, server).reigns)
 	var batch []quorum.Entry
 	for i := range 100 {
 		batch = append(batch, quorum.Entry{Key: fmt.Sprint("small/", i), Value: strings.Repeat("x", 8<<10)})
@@ -213,7 +213,7 @@ func TestRedisLimitsAreNamedWhenEvenOneEntryIsTooLarge(t *testing.T) {
 	server.Do("CONFIG", "SET", "client-output-buffer-limit", "normal 100kb 0 0")
 	const advice = "raise maxmemory-clients and client-output-buffer-limit"
 
-	r := startReplica(t, server)
+	r := startPermitd(t, server)
 	testenv.AwaitText(t, advice, r.log)
 	r.Close()
 	err := quorum.Move(t.Context(), quorum.MoveConfig{From: newNodes(t, server), To: newNodes(t, redistest.Start(t))})

@@ -1,9 +1,9 @@
 #!lua flags=allow-oom
--- Allows one replica to write here, in one term, and answers the record; without a term it only answers.
--- ARGV: the run of the server, whether it has started as a durable one (1 or 0); term, replica, name of the cluster, its former
+-- Allows one permitd server to write here, in one term, and answers the record; without a term it only answers.
+-- ARGV: the run of the server, whether it has started as a durable one (1 or 0); term, server_id, name of the cluster, its former
 -- name, whether the server is durable now.
 local state, reload = KEYS[1], KEYS[2]
-local run, durable, term, replica, cluster, formerly, durable_now = unpack(ARGV)
+local run, durable, term, server_id, cluster, formerly, durable_now = unpack(ARGV)
 
 local record = redis.call('HMGET', state, '.promised', '.fields', '.durable', '.cluster', '.last', 'leader', 'longest',
   '.report', '.given-up', '.witnesses', '.left', 'installation')
@@ -18,7 +18,7 @@ if term and its_cluster and its_cluster ~= cluster and its_cluster ~= formerly t
 elseif term and tonumber(term) <= tonumber(its_term or 0) then
   outcome = 'refused'
 elseif term then
-  promised, its_cluster, parts = term .. ' ' .. run .. ' ' .. replica, cluster, false
+  promised, its_cluster, parts = term .. ' ' .. run .. ' ' .. server_id, cluster, false
   redis.call('UNLINK', reload)
   redis.call('HSET', state, '.promised', promised, '.fields', remembers and fields or 0, '.durable', durable_now, '.cluster', cluster)
 end

@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- Keeps what a replica has seen, on a node that lost data. The reload that makes the node count again removes it.
+-- Keeps what a permitd server has seen, on a node that lost data. The reload that makes the node count again removes it.
 -- ARGV: the run of the server, whether it has started as a durable one (1 or 0), the longest TTL in milliseconds, the term of an offered state,
 -- and the nodes that are given up, after the time of that, or an empty text. Then the term of the newest batch seen, the term of
 -- the vote that the witnesses saw, the rival's term, and the IDs of the witnesses.

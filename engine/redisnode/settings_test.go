@@ -69,7 +69,7 @@ func TestAPromotedReplicaIsNotTrustedThoughDeclaredDurable(t *testing.T) {
 				testenv.NoError(t, err)
 				term++
 				declared := quorum.Cluster{Name: "a", Durable: true}
-				record, err := conn.Promise(ctx, quorum.Promise{Term: term, Replica: "me"}, declared)
+				record, err := conn.Promise(ctx, quorum.Promise{Term: term, ServerID: "me"}, declared)
 				testenv.NoError(t, err)
 				return conn, record
 			}

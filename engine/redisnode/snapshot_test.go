@@ -22,10 +22,10 @@ var (
 	slowSaves = []string{"--rdb-key-save-delay", "2000000000"}
 )
 
-// spendAndStop lets a replica store a charge, and stop cleanly.
+// spendAndStop lets a permitd server store a charge, and stop cleanly.
 func spendAndStop(t *testing.T, server *redistest.Server) {
 	t.Helper()
-	r := startReplica(t, server)
+	r := startPermitd(t, server)
 	commit(t, r.awaitReign(t), map[string]string{"spent": "600"})
 	r.Close()
 }
@@ -74,7 +74,7 @@ func TestWhichRedisKeepsTheBudgetsInACleanRebootAndIsMadeToSave(t *testing.T) {
 				server.Do(c.afterBoot...)
 			}
 
-			reign := startReplica(t, server).awaitReign(t)
+			reign := startPermitd(t, server).awaitReign(t)
 
 			expectBudgetsKept(t, reign, c.wantKept)
 			if until := reign.LimitsPauseUntil(); until != 0 {
@@ -94,7 +94,7 @@ func TestARebootOfAPrimaryWithAReplicaKeepsNoBudget(t *testing.T) {
 	primary.Do("SAVE")
 	primary.Restart()
 
-	reign := startReplica(t, primary).awaitReign(t)
+	reign := startPermitd(t, primary).awaitReign(t)
 
 	expectBudgetsKept(t, reign, false)
 	if reign.AwaitsSave() != nil {
@@ -108,7 +108,7 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 	spendAndStop(t, server)
 	server.Stop()
 	server.Restart()
-	second := startReplica(t, server)
+	second := startPermitd(t, server)
 	reign := second.awaitReign(t)
 	awaitEndOfWait(t, reign)
 	commit(t, reign, map[string]string{"spent": "1000", quorum.KeyLongest: "30000"})
@@ -117,7 +117,7 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 	second.Close()
 	server.Restart()
 
-	reign = startReplica(t, server).awaitReign(t)
+	reign = startPermitd(t, server).awaitReign(t)
 	expectBudgetsKept(t, reign, false)
 	if reign.RecoveryPauseUntil() != 0 || reign.LimitsPauseUntil() < 30*time.Second {
 		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s",
@@ -134,7 +134,7 @@ func TestAStopUnderAnAppendOnlyFileKeepsNoBudgetIfRedisLoadsItsSnapshot(t *testi
 	awaitRewrite(server)
 	spendAndStop(t, server)
 	server.Do("SAVE")
-	second := startReplica(t, server)
+	second := startPermitd(t, server)
 	reign := second.awaitReign(t)
 	awaitEndOfWait(t, reign)
 	commit(t, reign, map[string]string{"spent": "1000"})
@@ -143,7 +143,7 @@ func TestAStopUnderAnAppendOnlyFileKeepsNoBudgetIfRedisLoadsItsSnapshot(t *testi
 	second.Close()
 	server.Restart()
 
-	expectBudgetsKept(t, startReplica(t, server).awaitReign(t), false)
+	expectBudgetsKept(t, startPermitd(t, server).awaitReign(t), false)
 }
 
 // A server connects before a boot script switches appendonly on. Redis has loaded its snapshot all the same.
@@ -168,13 +168,13 @@ func TestARestartOfTheServerAloneMakesRedisSaveOnlyIfItHasSavedTheStop(t *testin
 	server.Do("SAVE")
 	spendAndStop(t, server)
 
-	second := startReplica(t, server)
+	second := startPermitd(t, server)
 	awaitEndOfWait(t, second.awaitReign(t))
 	expectSaves(t, server, 1)
 
 	second.Close()
 	server.Do("SAVE")
-	awaitEndOfWait(t, startReplica(t, server).awaitReign(t))
+	awaitEndOfWait(t, startPermitd(t, server).awaitReign(t))
 	expectSaves(t, server, 3)
 }
 
@@ -233,7 +233,7 @@ func TestARedisWithoutSnapshotsIsNotMadeToSave(t *testing.T) {
 	expectSaves(t, server, 0)
 }
 
-func (r *replica) awaitReign(t *testing.T) *quorum.Reign {
+func (r *permitdServer) awaitReign(t *testing.T) *quorum.Reign {
 	t.Helper()
 	return testenv.Receive(t, "a reign", r.reigns)
 }

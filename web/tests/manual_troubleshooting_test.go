@@ -59,15 +59,15 @@ var provokedInGo = []struct{ message, file, test, check string }{
 	},
 	{
 		quorum.ErrMoved.Error(), "engine/quorum/format_test.go",
-		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrMoved",
+		"TestUnusableDataStopsAServerAndStaysAsItIs", "quorum.ErrMoved",
 	},
 	{
 		quorum.ErrNewerFormat.Error(), "engine/quorum/format_test.go",
-		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrNewerFormat",
+		"TestUnusableDataStopsAServerAndStaysAsItIs", "quorum.ErrNewerFormat",
 	},
 	{
 		quorum.ErrDamaged.Error(), "engine/quorum/format_test.go",
-		"TestUnusableDataStopsAReplicaAndStaysAsItIs", "quorum.ErrDamaged",
+		"TestUnusableDataStopsAServerAndStaysAsItIs", "quorum.ErrDamaged",
 	},
 	{
 		"denies everybody", "server/command/tests/policy_show_test.go",

@@ -19,7 +19,7 @@ const (
 	readEntries = false
 )
 
-// node is the node under test, with the state of the replica that the test plays. A promise is the node's vote.
+// node is the node under test, with the state of the server that the test plays. A promise is the node's vote.
 type node struct {
 	*testing.T
 	Subject
@@ -62,9 +62,9 @@ func (n *node) record() (r quorum.Record) {
 }
 
 // requestPromise asks for a promise, and keeps it if the node makes it.
-func (n *node) requestPromise(term int64, replica string) (r quorum.Record, err error) {
+func (n *node) requestPromise(term int64, server string) (r quorum.Record, err error) {
 	n.Helper()
-	p := quorum.Promise{Term: term, Replica: replica}
+	p := quorum.Promise{Term: term, ServerID: server}
 	err = n.call(func(ctx context.Context, c quorum.Conn) (err error) {
 		r, err = c.Promise(ctx, p, n.cluster)
 		return err

@@ -90,9 +90,9 @@ func newNode(n *node) {
 
 func promises(n *node) {
 	for _, test := range []struct {
-		term    int64
-		replica string
-		want    error
+		term   int64
+		server string
+		want   error
 	}{
 		{5, "a", nil},
 		{5, "b", quorum.ErrRefused},
@@ -103,12 +103,12 @@ func promises(n *node) {
 		{9, "a", quorum.ErrRefused}, // Compared as texts, "9" would be larger than "10".
 		{1 << 40, "a", nil},
 	} {
-		r, err := n.requestPromise(test.term, test.replica)
+		r, err := n.requestPromise(test.term, test.server)
 		n.want(err, test.want)
 		wrongOutcome := (err == nil) != (test.want == nil)
 		if wrongOutcome || r.Promised != n.promise || n.record().Promised != n.promise {
 			n.Errorf("term %d of %s: %v, and %+v is promised; want %v and %+v",
-				test.term, test.replica, err, r.Promised, test.want, n.promise)
+				test.term, test.server, err, r.Promised, test.want, n.promise)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func clustersWithoutState(n *node) {
 	n.want(err, quorum.ErrOtherCluster)
 }
 
-// clusters checks that a node refuses a replica with another list of nodes, unless Cluster.Formerly renames the node.
+// clusters checks that a node refuses a server with another list of nodes, unless Cluster.Formerly renames the node.
 func clusters(n *node) {
 	n.fill("a=1")
 	ours := n.cluster
@@ -180,7 +180,7 @@ func batches(n *node) {
 	n.wantIntact(true)
 }
 
-// oldPromise checks that a deposed leader can neither read nor write. Both the term and the replica must match.
+// oldPromise checks that a deposed leader can neither read nor write. Both the term and the server must match.
 func oldPromise(n *node) {
 	n.fill("a=1")
 	old := n.promise
@@ -191,8 +191,8 @@ func oldPromise(n *node) {
 	n.must(n.put(0, "a=3"))
 	notHeld := []quorum.Promise{
 		old,
-		{Term: held.Term, Replica: old.Replica},
-		{Term: held.Term + 1, Replica: held.Replica},
+		{Term: held.Term, ServerID: old.ServerID},
+		{Term: held.Term + 1, ServerID: held.ServerID},
 		{},
 	}
 	for _, p := range notHeld {

@@ -1,4 +1,4 @@
-// Package quorumtest puts a bad network between a replica and its nodes.
+// Package quorumtest puts a bad network between a server and its nodes.
 package quorumtest
 
 import (

@@ -298,7 +298,7 @@ func TestEachReasonToCampaign(t *testing.T) {
 		"a locked file": {
 			self: func(s *Snapshot) { s.Nodes = s.Nodes[:1] },
 			node: func(n *Node) { n.Exclusive = true },
-			want: OnlyReplica,
+			want: OnlyServer,
 		},
 	} {
 		s := Snapshot{

@@ -14,21 +14,21 @@ import (
 // count in the terms 10 to 30. But X committed in term 20, so that commit is lost. X sets the event's Owed to an hour,
 // which asks the leader for a pause. Once the leader has committed that pause, the event's Paid is an hour too.
 //
-// A new replica that treats empty nodes as a first start also omits the pause. Whoever saw the lost state records that
+// A new server that treats empty nodes as a first start also omits the pause. Whoever saw the lost state records that
 // loss as an event. A leader records each pause as an event too, so that no loss causes two pauses.
 
-// eventsMax is how many recovery events a replica keeps.
+// eventsMax is how many recovery events a server keeps.
 const eventsMax = 8
 
 // RecoveryEvent is a skipped pause, a loss that was noticed late (MissedLoss), or a committed pause (Paused).
-// Replicas exchange their events, so that an event outlasts its leader.
+// Servers exchange their events, so that an event outlasts its leader.
 type RecoveryEvent = Skip
 
 // Skip is the released name of RecoveryEvent. The type and its fields are public through quorum.Skip.
 type Skip struct {
-	// Leader is the ID of the replica whose state was used. It is empty in the results of MissedLoss and Paused.
+	// Leader is the ID of the server whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
-	// Since is that replica's Tenure.Since. Skipping assumes that no other replica led from Since to Term.
+	// Since is that server's Tenure.Since. Skipping assumes that no other server led from Since to Term.
 	Since int64 `json:"since"`
 	// Term is the term of the cold start or the pause. For a missed loss, it is a lower bound.
 	Term int64 `json:"term"`
@@ -106,7 +106,7 @@ func RecordHiddenCommits(events []RecoveryEvent, commits []Commit) (others []Com
 // hides reports that the state after the skipped pause lacks commit c. later has the commits that were seen after c.
 func (event RecoveryEvent) hides(c Commit, later []Commit) bool {
 	switch {
-	case c.Vote.Replica == event.Leader: // rule: a skipped pause hides no commit of its own leader
+	case c.Vote.ServerID == event.Leader: // rule: a skipped pause hides no commit of its own leader
 		return false
 	case c.Vote.Term < event.Since: // rule: a skipped pause hides no commit of its leader's predecessors
 		return false
@@ -114,7 +114,7 @@ func (event RecoveryEvent) hides(c Commit, later []Commit) bool {
 		return true
 	}
 	// A commit in a term after the skipped pause is normally a successor's, and is not lost. But terms can go back when
-	// the nodes forget their votes. Say the skipped pause has term 30, and this replica saw a commit in term 40 and
+	// the nodes forget their votes. Say the skipped pause has term 30, and this server saw a commit in term 40 and
 	// then one in term 35. The state of term 35 cannot contain the commit of term 40.
 	wentBack := func(l Commit) bool { return event.Term <= l.Vote.Term && l.Vote.Term <= c.Vote.Term }
 	return slices.ContainsFunc(later, wentBack)

@@ -40,9 +40,9 @@ func TestWhatAColdStartConcludesFromAStopAndFromWitnesses(t *testing.T) {
 		{"two nodes cannot save", onNodes(2, doNotAttest), false, 0},
 		{"a node was given up", onNodes(1, func(n *Node) { *n = Node{GivenUp: true} }), false, floor},
 		{"the candidate saw a later batch", func(s *Snapshot) { s.Newest = newer }, false, floor},
-		{"another replica saw a later term", report(Report{NewestTerm: newer.Term}), false, floor},
-		{"another replica offers a later term", report(Report{OfferedTerm: newer.Term}), false, floor},
-		{"another replica saw the stop", report(Report{NewestTerm: older.Term}), true, 0},
+		{"another server saw a later term", report(Report{NewestTerm: newer.Term}), false, floor},
+		{"another server offers a later term", report(Report{OfferedTerm: newer.Term}), false, floor},
+		{"another server saw the stop", report(Report{NewestTerm: older.Term}), true, 0},
 		{"the nodes are empty", onNodes(3, func(n *Node) { n.Ballot.Last = Batch{} }), false, floor},
 
 		{"a crash", crash, false, floor},
@@ -50,7 +50,7 @@ func TestWhatAColdStartConcludesFromAStopAndFromWitnesses(t *testing.T) {
 		{"the candidate has led", crashAnd(func(s *Snapshot) { s.Own = older }), false, 0},
 		{"a witness saw a commit", crashAnd(report(Report{WitnessTerm: term, RivalTerm: 5})), false, 0},
 		{"a snapshot has an old report", crashAnd(report(Report{WitnessTerm: 5, RivalTerm: 4})), false, floor},
-		{"a restarted replica reports", crashAnd(report(Report{SawState: true, WitnessTerm: term})), false, floor},
+		{"a restarted server reports", crashAnd(report(Report{SawState: true, WitnessTerm: term})), false, floor},
 		{"a bound on the pause", crashAnd(func(s *Snapshot) { s.PauseMax = new(time.Second) }), false, time.Second},
 		{"an interrupted first start", crashAnd(func(s *Snapshot) {
 			s.Newest = Batch{Term: 5, Number: 1}

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// After a loss of data, the last leader skips the pause of grants if its known servers vouch that no other replica (a
+// After a loss of data, the last leader skips the pause of grants if its known servers vouch that no other server (a
 // "rival") has led. A known server vouches as a "witness", by a report to a node whose vote it has seen. These tests
 // share three values with election_test.go: term is the candidate's term, 10, and older and newer are batches of the
 // terms 5 and 6.
@@ -39,7 +39,7 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 		"its last commit is too old":      func(s *Snapshot) { s.Tenure.SinceCommit++ },
 		"it lists no followers":           func(s *Snapshot) { s.Tenure.ListsFollowers = false },
 		"a newer state is offered":        func(s *Snapshot) { s.Nodes[1].Report.OfferedTerm++ },
-		"a replica saw a newer term":      func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
+		"a server saw a newer term":       func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
 		"a rival led in its terms":        func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
 		"a batch contradicts it":          func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
 		"a known server reached only one": func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
@@ -85,7 +85,7 @@ func TestAWitnessNamesTheNewestTermOfAnotherLeader(t *testing.T) {
 	}
 }
 
-// Leader A skipped a pause in term 30, believing that it alone had led since term 10. A replica that saw another leader
+// Leader A skipped a pause in term 30, believing that it alone had led since term 10. A server that saw another leader
 // commit in those terms, or saw the terms go back, asks for a pause of that commit's TTL. It must ask only once.
 func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 	for _, test := range []struct {
@@ -93,7 +93,7 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 		saw  []Commit
 		want time.Duration
 	}{
-		{"a new replica", nil, 0},
+		{"a new server", nil, 0},
 		{"a follower", commits(Vote{9, "before"}, Vote{10, "A"}, Vote{30, "A"}, Vote{31, "after"}), 0},
 		{"a follower that slept", commits(Vote{10, "A"}, Vote{31, "after"}), 0},
 		{"a stranger", commits(Vote{20, "X"}), 20 * time.Minute},
@@ -117,7 +117,7 @@ func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
 }
 
 // Both lists have the terms 0 to 11, in opposite orders. A merge keeps the newest eight, with the larger of each value.
-func TestReplicasAgreeOnTheNewestEventsInAnyOrder(t *testing.T) {
+func TestServersAgreeOnTheNewestEventsInAnyOrder(t *testing.T) {
 	var mine, theirs, want []RecoveryEvent
 	for term := range int64(12) {
 		mine = append(mine, RecoveryEvent{Leader: "A", Term: term, Owed: time.Hour})
@@ -133,7 +133,7 @@ func TestReplicasAgreeOnTheNewestEventsInAnyOrder(t *testing.T) {
 	}
 }
 
-// An old primary is a Redis from which the node's address has moved. A replica waits for DNS to lead it to the new one,
+// An old primary is a Redis from which the node's address has moved. A server waits for DNS to lead it to the new one,
 // unless the other nodes are an intact quorum.
 func TestAPrimaryThatWasLeftDelaysOnlyAColdStart(t *testing.T) {
 	oldPrimary, intact := Node{Up: true, OldPrimary: true}, Node{Up: true, Intact: true}

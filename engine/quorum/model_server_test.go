@@ -12,9 +12,9 @@ import (
 	"github.com/permitd/permitd/engine/quorum/internal/election"
 )
 
-// For the model check (model_test.go), this file lets a real Replica take one step at a time, in place of its
-// goroutines. It is the only part of the checker that uses a Replica's unexported fields. It only decides when a step
-// is due, and the real code carries the step out. A nodeConn is the replica's connection to one node.
+// For the model check (model_test.go), this file lets a real Server take one step at a time, in place of its
+// goroutines. It is the only part of the checker that uses a Server's unexported fields. It only decides when a step
+// is due, and the real code carries the step out. A nodeConn is the server's connection to one node.
 
 const (
 	// keyLease is the entry of the one lease whose permit must never be granted twice.
@@ -22,7 +22,7 @@ const (
 	leaseTTL = time.Hour
 )
 
-// stage is what Replica.campaign waits for.
+// stage is what Server.campaign waits for.
 type stage uint8
 
 const (
@@ -32,9 +32,9 @@ const (
 	awaitingConfirmations
 )
 
-// notes is the part of a replica's state that is not in Replica.
+// notes is the part of a server's state that is not in Server.
 type notes struct {
-	// These are the local variables of Replica.campaign.
+	// These are the local variables of Server.campaign.
 	stage      stage
 	vote       Promise
 	plan       election.Plan
@@ -42,11 +42,11 @@ type notes struct {
 	// queued has what nodeConn.calls would have for each node.
 	queued [nodesMax]queuedCall
 
-	// sawLease is set once the replica has granted the lease, or seen the lease or its pause on an intact node.
+	// sawLease is set once the server has granted the lease, or seen the lease or its pause on an intact node.
 	sawLease     bool
-	grantedLease bool // grantedLease is set once the replica has committed the lease.
-	grantedAgain bool // grantedAgain is set once the replica has committed a second lease.
-	stopped      bool // stopped is set once the replica has made the last batch of a clean stop.
+	grantedLease bool // grantedLease is set once the server has committed the lease.
+	grantedAgain bool // grantedAgain is set once the server has committed a second lease.
+	stopped      bool // stopped is set once the server has made the last batch of a clean stop.
 }
 
 type queuedCall struct {
@@ -54,34 +54,34 @@ type queuedCall struct {
 	call   call   // call is nil if nothing is queued.
 }
 
-// replicaState is a saved state of a replica, with what the rest of the checker needs to know of it.
-type replicaState struct {
+// serverState is a saved state of a server, with what the rest of the checker needs to know of it.
+type serverState struct {
 	notes
 	saved  checkpoint
-	hashes replicaHashes
+	hashes serverHashes
 
 	ready        []step  // ready has the steps that the real code is waiting to take.
 	connected    nodeSet // connected has the nodes to which it has a connection.
-	campaignTerm int64   // campaignTerm is the term of the replica's last election.
+	campaignTerm int64   // campaignTerm is the term of the server's last election.
 	reignTerm    int64   // reignTerm is 0 unless it has a reign.
 	serves       bool    // serves is set if its reign takes requests.
 	hasLease     bool    // hasLease is set if the state of its reign has the lease.
 	pauses       bool    // pauses is set if its reign grants nothing until the lease has expired.
 	awaitsSave   bool    // awaitsSave is set if its reign may not charge a quota yet.
-	recoveries   []Skip  // recoveries has the losses and pauses that the replica knows of.
+	recoveries   []Skip  // recoveries has the losses and pauses that the server knows of.
 }
 
-// replicaHashes identifies a state. Each nodeConn has a hash of its own, so that the nodes can be compared in any
+// serverHashes identifies a state. Each nodeConn has a hash of its own, so that the nodes can be compared in any
 // order.
-type replicaHashes struct {
+type serverHashes struct {
 	nodeConns [nodesMax]uint64
 	rest      uint64 // rest is the hash of everything but the nodeConns.
 }
 
-// driver runs a Replica.
+// driver runs a Server.
 type driver struct {
 	notes
-	r      *Replica
+	r      *Server
 	index  uint8
 	layout layout
 }
@@ -96,10 +96,10 @@ func (silentNode) Connect(ctx context.Context) (Conn, error) {
 	return nil, ctx.Err()
 }
 
-// newDriver opens a replica. The caller must call stop in the end.
+// newDriver opens a server. The caller must call stop in the end.
 func newDriver(index uint8, nodes int, l layout) (d *driver, stop func(), err error) {
 	d = &driver{index: index, layout: l}
-	cfg := Config{ID: replicaName(index), Announce: "address", Lead: func(*Reign) {}, Now: d.now}
+	cfg := Config{ID: serverName(index), Announce: "address", Lead: func(*Reign) {}, Now: d.now}
 	for n := range uint8(nodes) {
 		cfg.Nodes = append(cfg.Nodes, silentNode(nodeName(n)))
 	}
@@ -117,7 +117,7 @@ func newDriver(index uint8, nodes int, l layout) (d *driver, stop func(), err er
 	}, nil
 }
 
-// now stands still, except that a reign begins a few nanoseconds late, by another amount for each replica. The protocol
+// now stands still, except that a reign begins a few nanoseconds late, by another amount for each server. The protocol
 // relies on two leaders never making a batch in the same nanosecond.
 func (d *driver) now() time.Duration {
 	if d.r.reign == nil {
@@ -201,7 +201,7 @@ func (d *driver) call(s step, conn Conn) (e event) {
 	return e
 }
 
-// takeOver ends an election. Replica.takeOver may wait for a nodeConn to read a state, which readState must then do.
+// takeOver ends an election. Server.takeOver may wait for a nodeConn to read a state, which readState must then do.
 func (d *driver) takeOver(readState func()) event {
 	r := d.r
 	plan, _ := r.finalPlan(d.vote, d.plan, d.knownOffer)
@@ -240,7 +240,7 @@ func (d *driver) listFollowers(ids string) {
 	d.r.reign.Write([]Entry{{Key: KeyFollowers, Value: ids}}, nil)
 }
 
-// hear tells the replica of the losses and pauses that another replica knows. A leader may then stop for a late pause.
+// hear tells the server of the losses and pauses that another server knows. A leader may then stop for a late pause.
 func (d *driver) hear(recoveries []Skip) event {
 	served := d.serves()
 	d.r.MergeSkips(recoveries)
@@ -258,7 +258,7 @@ func (d *driver) serves() bool {
 // isConnected reports whether the nodeConn to a node is up.
 func (d *driver) isConnected(node uint8) bool { return d.r.snapshot().Nodes[node].Up }
 
-func (d *driver) restore(s *replicaState) {
+func (d *driver) restore(s *serverState) {
 	s.saved.restore()
 	d.notes = s.notes
 }
@@ -280,7 +280,7 @@ func (d *driver) clearLeftovers() {
 	}
 }
 
-func (d *driver) hashes() (h replicaHashes) {
+func (d *driver) hashes() (h serverHashes) {
 	objects := []any{d.r}
 	for _, l := range d.r.nodeConns {
 		objects = append(objects, l)
@@ -296,10 +296,10 @@ func (d *driver) hashes() (h replicaHashes) {
 	return h
 }
 
-func (d *driver) save(hashes replicaHashes) *replicaState {
+func (d *driver) save(hashes serverHashes) *serverState {
 	r := d.r
 	view := r.snapshot()
-	s := &replicaState{
+	s := &serverState{
 		notes: d.notes, saved: d.layout.save(r), hashes: hashes, ready: d.readySteps(view),
 		campaignTerm: view.CampaignTerm, reignTerm: view.ReignTerm, serves: d.serves(), recoveries: r.recoveryEvents,
 	}
@@ -316,9 +316,9 @@ func (d *driver) save(hashes replicaHashes) *replicaState {
 	return s
 }
 
-// readySteps returns the steps that the goroutines of the replica are waiting to take.
+// readySteps returns the steps that the goroutines of the server are waiting to take.
 func (d *driver) readySteps(view election.Snapshot) (steps []step) {
-	add := func(a action, node int) { steps = append(steps, step{action: a, replica: d.index, node: uint8(node)}) }
+	add := func(a action, node int) { steps = append(steps, step{action: a, server: d.index, node: uint8(node)}) }
 	for n, node := range view.Nodes {
 		if node.Up && d.queued[n].call != nil {
 			add(d.queued[n].action, n)
