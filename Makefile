@@ -78,14 +78,14 @@ tools: ## install what make test-all needs, from redis-server to Node (uses apt-
 ##@ Generated files
 
 docs: ## write the manual's tables of commands, flags, metrics and endpoints anew
-	$(GO) test -count=1 ./server/command/tests -run TablesOfTheManual -rewrite
+	$(GO) test -count=1 ./server/command/clitests -run TablesOfTheManual -rewrite
 
 openapi: ## write the documents in openapi/ anew, from the comments and types under server/
 	$(SWAG) fmt -d server -g doc.go
 	@$(MAKE) -s openapi/into INTO=openapi
 
 screenshots: ## take the manual's screenshots of the console anew, after a seeded scene of SCENETIME=2m (needs Chromium)
-	$(GO) test -count=1 -timeout 0 ./web/tests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
+	$(GO) test -count=1 -timeout 0 ./web/pagetests -run SceneOfTheScreenshots -screenshots=$(SCENETIME)
 
 guests: ## rebuild the compiled example policies (clang, lld, rustc with wasm32, npm)
 	$(MAKE) -C policies/guests
@@ -195,7 +195,7 @@ cold-test-all: ## make test-all with empty caches, in temporary folders (needs L
 
 bench: tools ## measure the figures of web/docs/performance.md; ROWS=quick or ROWS="lone rest" for some
 	$(GO) run ./deploy/bench -time $(BENCHTIME) $(ROWS)
-	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/tests
+	[ -n "$(ROWS)" ] || $(GO) test -run '^$$' -bench Console -benchtime 1x ./web/pagetests
 
 bench-peers: tools ## measure beside Redisson, etcd and web limiters, which it downloads (needs Maven and Java 17)
 	$(GO) run ./deploy/bench -time $(BENCHTIME) peers

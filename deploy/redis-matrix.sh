@@ -16,7 +16,7 @@ for package in redis-server valkey-server redis-server=7.4; do
 done
 tests=$(mktemp -d)
 trap 'rm -r "$tests"' EXIT
-${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command/internal/servecmd ./server/command/tests
+${GO:-go} test -vet=off -c -o "$tests" ./engine/redisnode ./server/command/internal/servecmd ./server/command/clitests
 
 # run_tests passes the flag by which engine/testenv recognizes go test, so that it isolates these tests too.
 run_tests() { "$@" -test.paniconexit0 -test.timeout 5m; }
@@ -29,7 +29,7 @@ test_on() (
 		redis-server --version
 		(cd engine/redisnode && run_tests "$tests/redisnode.test") &&
 			(cd server/command/internal/servecmd && run_tests "$tests/servecmd.test" -test.run '^TestRedis') &&
-			(cd server/command/tests && run_tests "$tests/tests.test" -test.parallel 4 -test.run '^TestRedis')
+			(cd server/command/clitests && run_tests "$tests/clitests.test" -test.parallel 4 -test.run '^TestRedis')
 	} >"$tests/$1.log" 2>&1
 )
 status=0

@@ -84,7 +84,7 @@
 //
 // Add a sample to api_fields_test.go, and run
 //
-//	go test ./server ./server/tests ./engine/semaphore -run 'EveryField|EveryMaxLength'
+//	go test ./server ./server/httptests ./engine/semaphore -run 'EveryField|EveryMaxLength'
 //
 // That fails while the field does not reach the leader, exceeds its maxLength, or is lost from a stored lease. It also
 // fails if the Go client's Acquire sends the field to an older server.

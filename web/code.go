@@ -23,7 +23,7 @@ func (codeRenderer) RegisterFuncs(r renderer.NodeRendererFuncRegisterer) {
 var (
 	// prompted matches a command of a transcript, with its continuation lines.
 	prompted = regexp.MustCompile(`(?m)(^|>)\$ ((?:.*\\\n)*.*)`)
-	// testNote matches the notes that name no file, but tell tests/manual_commands_test.go how to run a block.
+	// testNote matches the notes that name no file, but tell pagetests/manual_commands_test.go how to run a block.
 	testNote = regexp.MustCompile(`^(unchecked|varies|@.*)$`)
 )
 

@@ -97,7 +97,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true}
-      - run: go test -run 'Nginx|Balancers|BehindEachProxy' ./server/command/tests ./deploy/tests/platforms
+      - run: go test -run 'Nginx|Balancers|BehindEachProxy' ./server/command/clitests ./deploy/tests/platforms
 
   race:
     if: github.ref_type != 'tag'

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// The rules of a rate in a request are tested one by one in server/tests/request_rate_test.go, and against a model in
-// definition_rate_model_test.go. This file has the cases that need a State.
+// The rules of a rate in a request are tested one by one in server/httptests/request_rate_test.go, and against a model
+// in definition_rate_model_test.go. This file has the cases that need a State.
 
 // consumeAt returns the answer to a consume of one name with a rate of amount a day, or with none if amount is 0.
 func (w *workload) consumeAt(name, user string, amount int64, change ...func(*Acquire)) Event {

@@ -32,7 +32,7 @@
 //
 // # Adding a flag
 //
-//  1. Add a test. tests/commands_test.go has a table of command lines, with their exit codes and output.
+//  1. Add a test. clitests/commands_test.go has a table of command lines, with their exit codes and output.
 //  2. Define the flag in the command's constructor, such as admincmd.NewPs, before the call of AddOutputFlags.
 //  3. If the server must know the value, add it to the call in server/client and to the handler in server.
 //  4. If it is a flag of run, serve, proxy or all clients, run "make docs". The manual's tables list only those flags.

@@ -2,8 +2,8 @@
 //
 // # Adding a field
 //
-// Add two samples to server/command/tests/fields_test.go, which then fails until each conversion knows the field. List
-// the field in the comment of engine.Definition too. Package storage says what a rolling upgrade demands of it.
+// Add two samples to server/command/clitests/fields_test.go, which then fails until each conversion knows the field.
+// List the field in the comment of engine.Definition too. Package storage says what a rolling upgrade demands of it.
 package definition
 
 import (

@@ -42,7 +42,7 @@ func addPromiseMutants(mutants *Set) {
 		{
 			"a follower forwards an abandoned steady-state", "server/rest_fleetlock.go",
 			"\t\tif clientLeft(w, r) {", "if !MUTANT && clientLeft(w, r) {",
-			Suite{Dir: filepath.Join(root, "server/tests"), Run: "SteadyState"},
+			Suite{Dir: filepath.Join(root, "server/httptests"), Run: "SteadyState"},
 		},
 		{
 			"a failover forgets the promised end", "engine/semaphore/store_load.go",

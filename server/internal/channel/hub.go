@@ -32,7 +32,8 @@
 //  3. Announce the message in api.Features and in the comment in api.WelcomeMessage, since an older server answers it
 //     with an error.
 //  4. Add both structs to the line @Success above [Hub.Open], and run "make openapi".
-//  5. Add the message and the feature to web/docs/channel.md. Test it in server/tests with servertest.Instance.Open.
+//  5. Add the message and the feature to web/docs/channel.md. Test it in server/httptests with
+//     servertest.Instance.Open.
 package channel
 
 import (

@@ -24,7 +24,7 @@ import (
 )
 
 // These tests look into a connection, so they build a hub directly on an engine. Those that need only a running server
-// are in server/tests.
+// are in server/httptests.
 
 // testHub is a hub on a port of loopback, whose engine has the semaphore db. Nobody calls its Tick.
 type testHub struct {

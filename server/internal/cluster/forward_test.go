@@ -22,7 +22,7 @@ import (
 	"github.com/permitd/permitd/server/internal/httpio"
 )
 
-// These tests forward requests to stubs of a leader. Real clusters are tested in server and server/tests.
+// These tests forward requests to stubs of a leader. Real clusters are tested in server and server/httptests.
 
 // newTestMember returns a member on an engine of its own. dial reaches the leader, and is nil for TCP.
 func newTestMember(t *testing.T, dial apitest.DialFunc) *Member {

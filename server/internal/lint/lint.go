@@ -4,7 +4,7 @@
 // Each check guesses at a common mistake, mostly from names. A guess can be wrong, so a warning never refuses anything
 // or changes its meaning. Only the mistakes in costs.go can be refused, since they would leave a budget without effect.
 // A check must also be silent on usual definitions, or people stop reading the warnings. Give a new check examples of
-// both kinds in server/command/tests/warnings_test.go.
+// both kinds in server/command/clitests/warnings_test.go.
 package lint
 
 import (

@@ -10,7 +10,8 @@
 //  4. It answers with httpio.SendJSON, after hiding what the token may not see (api/redact.go).
 //
 // A new type of event also goes into the enums of api.Event, into web/console/events.js, which words it for the
-// console, and into deploy/tests/compat/oasdiff-accepted.txt. Test a handler in server/tests, on a servertest.Serve.
+// console, and into deploy/tests/compat/oasdiff-accepted.txt. Test a handler in server/httptests, on a
+// servertest.Serve.
 //
 // changes.go, conditions.go, reasons.go and warnings.go have what several of the changes share.
 package operator

@@ -1,0 +1,134 @@
+package clitests
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/permitd/permitd/server/command/internal/cli"
+)
+
+// These tests cover the processes that a job leaves behind with its output. The scripts and their files are explained
+// in run_linux_test.go.
+
+// slowReader starts a reader with 1,000 lines in its pipe, which it copies to "out" once the test has written "finish".
+// It also leaves the process other.pid, whose end shows that run has dealt with the job's leftovers.
+const slowReader = `sleep 1000 & echo $! > other.new
+(seq 1000 | { echo > reading; until [ -e finish ] || [ ! -e worker ]; do sleep 0.1; done; cat | cat > out; } &)
+until [ -e reading ]; do sleep 0.05; done; mv other.new other.pid
+`
+
+func (j testJob) expectExit(want int) {
+	j.t.Helper()
+	if status := awaitEnd(j.t, j.Cmd); status.ExitStatus() != want {
+		j.t.Errorf("run ended with %v, want exit status %d", j.ProcessState, want)
+	}
+}
+
+func (j testJob) expectLines(name string, want int) {
+	j.t.Helper()
+	text, _ := os.ReadFile(filepath.Join(j.Dir, name)) // A missing file has no lines.
+	if got := strings.Count(string(text), "\n"); got != want {
+		j.t.Errorf("%s has %d lines, want %d", name, got, want)
+	}
+}
+
+func TestAReaderGetsAllOutputUnderThePermit(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const untilStopped = `trap 'exit 5' TERM; echo > ready; while [ -e worker ]; do sleep 0.1; done`
+	for name, c := range map[string]struct {
+		script, grace string
+		onTerminal    bool
+		code          int
+	}{
+		"success":  {script: "exit 0", grace: "0"},
+		"failure":  {script: "exit 3", grace: "0", code: 3},
+		"terminal": {script: "exit 3", grace: "0", code: 3, onTerminal: true},
+		"stop":     {script: untilStopped, grace: "3m", code: 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			j := newTestJob(t, url, "--ttl", "10m", "--stop-grace", c.grace, "-c", slowReader+c.script)
+			j.start(c.onTerminal)
+			other := j.awaitFile("other.pid")
+			if c.script == untilStopped {
+				j.awaitFile("ready")
+				j.must(j.Process.Signal(syscall.SIGTERM))
+			}
+			awaitGone(t, other)
+			if isFree(t, url, t.Name()) {
+				t.Error("the permit is free while the reader has work")
+			}
+
+			j.writeFile("finish", "")
+
+			j.expectExit(c.code)
+			j.expectLines("out", 1000)
+			j.expectNothingLeft(url)
+		})
+	}
+}
+
+func TestKillingAReaderOfASuccessfulCommandExitsWith74(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	j := newTestJob(t, url, "--quiet", "--stop-grace", "0", "-c", slowReader)
+	var printed strings.Builder
+	j.Stderr = &printed
+	j.start(false)
+	awaitGone(t, j.awaitFile("other.pid"))
+
+	j.must(j.Process.Signal(syscall.SIGTERM))
+
+	j.expectExit(cli.ExitOutputLost)
+	expectContains(t, "stderr", printed.String(), "output may be lost")
+	j.expectNothingLeft(url)
+}
+
+// logToFile does what `exec > >(cat > log)` does in bash.
+const logToFile = "mkfifo pipe; cat < pipe > log & exec > pipe\n"
+
+func TestALogGetsTheLastLinesOfAStoppedJobButAPipelineIsStopped(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", inMemory), "--ttl", "10m", "--stop-grace", "3m", "-c",
+		logToFile+`trap 'seq 1000; exit 5' TERM; echo > finish; sleep 1000 | sh worker stage`)
+	j.start(false)
+	j.awaitFile("stage.pid")
+
+	j.must(j.Process.Signal(syscall.SIGTERM))
+
+	j.expectExit(5)
+	j.awaitFile("stage.signalled")
+	j.expectLines("log", 1000)
+}
+
+// Each of these processes reads a pipe, and would delay run for five minutes if it counted as a reader with work.
+func TestALeftoverWithoutOutputToSaveLeavesTheExitCodeAlone(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	const daemon = logToFile + "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done; seq 1000"
+	for name, c := range map[string]struct {
+		script      string
+		code, lines int
+	}{
+		"daemon":  {script: daemon, lines: 1000},
+		"failure": {script: daemon + "; exit 3", code: 3, lines: 1000},
+		"monitor": {script: "sleep 1000 | cat &"},
+		"helper":  {script: "echo ask | { read request; echo answer; exec sleep 1000; } | head -n 1 &"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			j := newTestJob(t, url, "--keep-daemons", "-c", c.script)
+			j.start(false)
+
+			j.expectExit(c.code)
+			j.expectLines("log", c.lines)
+			if c.lines > 0 && !isAlive(j.awaitFile("a.pid")) {
+				t.Error("the daemon has ended")
+			}
+		})
+	}
+}

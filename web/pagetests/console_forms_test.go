@@ -1,0 +1,190 @@
+package pagetests
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+// expandGroup opens a closed group of the form.
+func (v *browserTab) expandGroup(group string) {
+	v.t.Helper()
+	const closed = `document.querySelectorAll("dialog details:not([open]) > summary")`
+	v.reaches(fmt.Sprintf(`[...%s].find(e => e.textContent === %q)`, closed, group))
+}
+
+// submitDialog presses the button of a dialog, and waits until the dialog has closed.
+func (v *browserTab) submitDialog(verb string) {
+	v.t.Helper()
+	v.click(verb)
+	v.waitUntil(`!document.querySelector("dialog")`)
+}
+
+// Each form opens the groups that its semaphore uses. Saving it must add no event, and job-1 must keep its template.
+func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/job-*", `{"budgets":{"requests":{"rate":"5/s"}}}`)
+	s.mustRequest("POST", "semaphores/job-1/acquire", "ttl=1h")
+	s.mustRequest("PUT", "semaphores/lock", `{"limit":1,"paused":true,"pause_reason":"repairs"}`)
+	s.mustRequest("PUT", "semaphores/pool", `{"slots":["a","b"],"disabled_slots":["b"],"max_waiters":5}`)
+	s.mustRequest("PUT", "semaphores/llm",
+		`{"limit":9,"observe_only":true,"share_by":"tenant","share_overrides":{"acme":5},
+		"budgets":{"daily":{"quota":500,"per":"day"}},"share_budgets":{"*":{"tokens":{"rate":"1M/1h"}},"ops":{}}}`)
+	changes := func() int { return strings.Count(s.mustRequest("GET", "events", ""), `"rev":`) }
+	before := changes()
+
+	v := openTab(t, s.url+"/#/?template=job-*")
+	v.click("Edit the template…")
+	v.submitDialog("Save the template")
+	for name, open := range map[string][]string{
+		"job-1": {"Rates"},
+		"lock":  {"Leases"},
+		"pool":  {"Leases", "Queue", "Slots"},
+		"llm":   {"Leases", "Rates", "Tenants"},
+	} {
+		v.runActions(chromedp.Navigate(s.url + "/#/semaphores/" + name))
+		v.waitForText("Semaphores / " + name)
+		v.click("Edit…")
+		v.waitForElementTexts("dialog details[open] > summary", open...)
+		v.submitDialog("Save the settings")
+	}
+	if got := changes(); got != before || before == 0 {
+		t.Errorf("got %d changes, want the %d of the setup: %s", got, before, s.mustRequest("GET", "events", ""))
+	}
+	expectParts(t, s.mustRequest("GET", "semaphores/job-1", ""), `"template":"job-*"`)
+}
+
+func TestAnEditKeepsClosedGroupsAndTheCheckbox(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":3,"ttl":"45s","observe_only":true}`)
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.click("Edit…")
+	v.typeInto("hold_max", "2h")
+	v.pictures("edit")
+	v.clickSelector("dialog details[open] > summary") // This closes the edited group.
+	v.expandGroup("Queue")
+	v.typeInto("max_waiters", "7")
+	v.submitDialog("Save the settings")
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""),
+		`"limit":3,`, `"ttl":"45s"`, `"hold_max":"2h"`, `"max_waiters":7`, `"observe_only":true`)
+}
+
+func TestAnEditOfACustomerKeepsItsOtherBudgetsAndTheEndOfItsTrial(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/api-*", `{"observe_only":true,"share_by":"tenant","share_budgets":{"*":{
+		"calls":{"rate":"5/1m"},"daily":{"quota":10,"per":"day","zone":"Asia/Tokyo","counts":"calls"}}}}`)
+	v := openTab(t, s.url+"/#/semaphores/api-eu")
+	v.click("Edit…")
+	v.waitUntil(`document.querySelector("[name=share_quotas]").value += "\nacme:daily=50/day"`)
+	v.submitDialog("Save the settings")
+	expectParts(t, s.mustRequest("GET", "semaphores/api-eu", ""), `"trial_of":"api-*"`,
+		`"acme":{"calls":{"rate":"5/1m"},"daily":{"rate":"","quota":50,"per":"day","zone":"Asia/Tokyo","counts":"calls"}}`)
+}
+
+func TestANameThatIsTakenIsExplainedWithoutHeaders(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", "limit=3")
+	s.mustRequest("PUT", "templates/job-*", "limit=3")
+	v := openTab(t, s.url)
+	for _, c := range []struct{ kind, field, name string }{
+		{"semaphore", "name", "db"},
+		{"template", "pattern", "job-*"},
+	} {
+		v.click("New " + c.kind)
+		v.typeInto(c.field, c.name)
+		v.click("Make the " + c.kind)
+		v.waitForElementTexts(".refused", c.name+" exists already. Choose another name, or cancel and edit it.")
+		v.submitDialog("Cancel")
+	}
+}
+
+func TestBreakingInsteadOfRevokingKeepsTheReason(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.click("Revoke…")
+	v.typeInto("reason", "it hangs")
+	v.click("Break it at once instead…")
+	v.submitDialog("Break the lease")
+	expectParts(t, s.mustRequest("GET", "events", ""), `"lease_broken"`, `"reason":"it hangs"`)
+}
+
+// The browser reports that a dialog has closed only with its next frame, which is late on a busy machine.
+func TestADialogThatIsOpenedAgainAtOnceStaysOpenAndStartsAnew(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("POST", "semaphores/db/acquire", "limit=1&ttl=1h")
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.click("Revoke…")
+	v.typeInto("reason", "it hangs")
+	v.runActions(chromedp.Evaluate[chromedp.Void](`
+		document.querySelector("dialog").addEventListener("close", () => window.closeReported = true)
+		document.querySelector("dialog").close()
+		Array.from(document.querySelectorAll("button")).find(b => b.textContent.trim() === "Revoke…").click()`))
+	v.waitUntil(`window.closeReported && document.querySelector("dialog[open] [name=reason]").value === ""`)
+}
+
+func TestATopUpHasAReasonAndCountsOnceIfItIsRepeated(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"budgets":{"tokens":{"quota":100,"per":"month"}}}`)
+	s.mustRequest("POST", "semaphores/llm/topup", "budget=tokens&amount=20&key=invoice-7")
+	v := openTab(t, s.url+"/#/semaphores/llm")
+	topUp := func(field, text string) {
+		v.click("Top up…")
+		v.typeInto("amount", "20")
+		v.typeInto(field, text)
+		v.click("Add the amount")
+	}
+	topUp("key", "invoice-7")
+	v.waitForText("Already topped up")
+	v.click("Close")
+
+	// The server applies the next top-up, but its answer is lost.
+	v.waitUntil(`(send => window.fetch = async (url, request) => {
+		const answer = await send(url, request)
+		if (!url.includes("/topup")) return answer
+		window.fetch = send
+		throw new Error("lost")
+	})(fetch)`)
+	topUp("reason", "goodwill")
+	v.waitForText("may have applied it")
+	v.click("Add the amount")
+	v.waitForText("Already topped up", "140 of 140 left")
+	v.click("Close")
+
+	// Another dialog is another top-up.
+	topUp("reason", "goodwill")
+	v.waitForText("160 of 160 left")
+	v.click("Events")
+	v.waitForText("tokens: +20, reason: goodwill")
+}
+
+func TestACapCanBeAddedWhateverTheOtherTenantsAreCalled(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const caps = `" padded ":1,"\"quoted\"":2,"Acme, Inc.":3,"CN=bob,OU=4":4,"back\\slash":5`
+	s.mustRequest("PUT", "semaphores/db", `{"limit":9,"share_by":"tenant","share_overrides":{`+caps+`}}`)
+	v := openTab(t, s.url+"/#/semaphores/db")
+	v.click("Edit…")
+	v.waitForText("Other caps")
+	field := chromedp.CSS("[name=share_overrides]")
+	shown := v.evalText(`document.querySelector("[name=share_overrides]").value`)
+
+	v.runActions(chromedp.SetValue(field, shown+", zeta, Ltd.=6"))
+	v.click("Save the settings")
+	v.waitForText(`Cannot read “zeta”: write acme=25 or "Beta, Inc."=5`)
+	v.pictures("caps")
+	v.runActions(chromedp.SetValue(field, shown+`, "zeta, Ltd."=6`))
+	v.click("Save the settings")
+	v.waitForText("Saved, with warnings") // The server warns of the spaces around a name.
+
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""), `"share_overrides":{`+caps+`,"zeta, Ltd.":6}`)
+}
