@@ -1,8 +1,8 @@
 package semaphore
 
 import (
+	"cmp"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/tombstone"
@@ -26,10 +26,14 @@ const freeRepeats = 4
 func (s *State) repeatConsume(r *request, a *Acquire) {
 	l := &Lease{ID: a.ID, End: Never, Replayed: true, OverLimit: r.endCause == endConsumedOverLimit}
 	var semaphores []*semaphore
+	enforced := "" // This is the first name that is no trial.
 	for i, want := range a.Wants {
 		sem, ok := s.semaphores.Get(want.Semaphore)
 		if !ok {
 			sem = s.fromTemplate(want.Semaphore)
+		}
+		if sem == nil || !sem.def.ObserveOnly {
+			enforced = cmp.Or(enforced, want.Semaphore)
 		}
 		if sem != nil {
 			semaphores = append(semaphores, sem)
@@ -39,9 +43,8 @@ func (s *State) repeatConsume(r *request, a *Acquire) {
 	l.Report = s.report(semaphores, l.Permits, nil /* cost */, a.Rate != nil)
 
 	if repeats, forgottenAt := s.countRepeat(r, a); repeats > freeRepeats {
-		enforces := func(sem *semaphore) bool { return !sem.def.ObserveOnly }
-		if len(semaphores) < len(a.Wants) || slices.ContainsFunc(semaphores, enforces) {
-			s.refuseRepeat(a, l.Report, forgottenAt-s.now)
+		if enforced != "" {
+			s.refuseRepeat(a, enforced, l.Report, forgottenAt-s.now)
 			return
 		}
 		l.OverLimit = true
@@ -62,9 +65,8 @@ func (s *State) countRepeat(r *request, a *Acquire) (repeats uint8, forgottenAt 
 	return r.repeats, r.endedAt + EndedKept
 }
 
-// refuseRepeat refuses a as a rate would, so that its caller tries again later and does not give the work up.
-func (s *State) refuseRepeat(a *Acquire, report *Report, wait time.Duration) {
-	name := a.Wants[0].Semaphore
+// refuseRepeat refuses a as a rate of the semaphore name would, so that its caller tries again and does not give up.
+func (s *State) refuseRepeat(a *Acquire, name string, report *Report, wait time.Duration) {
 	refusal := &Refusal{
 		Semaphore: name, Limit: LimitMax, RetryAfter: wait, Arrival: s.now, Report: report,
 		Obstacle: Obstacle{Cause: CauseBudget, Semaphore: name, For: wait, RepeatedKey: true},
