@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -27,5 +28,24 @@ func TestAWaiterIsGrantedAsSoonAsQuotasAreFreed(t *testing.T) {
 
 	if !wasGranted() {
 		t.Error("got no grant when quotas were freed, want one")
+	}
+}
+
+func TestATryAwaitsTheQuotaOfAnyOfItsSemaphores(t *testing.T) {
+	t.Parallel()
+	w := newScriptRunner()
+	w.do(t, "put db limit=1", "put api rate=9/1s monthly=9", "put llm share_by=user rate=9/1s share_quota=9/day",
+		"template t/* quota=9/day", "put trial quota=9/day observe", "new leader")
+	w.HoldQuotas()
+	for names, want := range map[string]bool{
+		"db": false, "db trial": false, "llm": true, "db api trial": true, "db t/1 trial": true,
+	} {
+		a := Acquire{ID: "try"}
+		for name := range strings.FieldsSeq(names) {
+			a.Wants = append(a.Wants, Want{Semaphore: name, Permits: 1})
+		}
+		if got := w.AwaitsQuotas(w.now, &a); got != want {
+			t.Errorf("%s: got %t, want %t", names, got, want)
+		}
 	}
 }

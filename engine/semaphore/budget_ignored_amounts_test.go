@@ -49,6 +49,8 @@ func TestAnAmountThatNothingCountsIsRefused(t *testing.T) {
 		{"put llm limit=9 " + tokens + "; put llm limit=9; undeclare llm; after 48h", "tokens,permits", "images"},
 		{"template l* " + tokens + "; untemplate l*; new leader", "tokens", "images,permits"},
 		{"put other " + tokens + "; delete other", "", "tokens"},
+		{"template l* limit=9 daily_requests=9 " + tokens + "; untemplate l*", "tokens,images tokens,permits", "images"},
+		{"template l* " + tokens + "; template ll* limit=9; template llm* ttl=1m", "tokens,permits", "images"},
 		{"after 1s; data lost; new leader; after 59m", "tokens,permits", ""},
 		{"after 1s; data lost; after 1h", "", "tokens,permits"},
 	} {

@@ -10,51 +10,69 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Old and new processes of the user web name different limits, and so does a stranger. The model knows only the limit
-// that web has named last, and who holds.
+// limiterName is what the model knows of one user's name: the limit that web has named last, and who holds.
+type limiterName struct {
+	name           string
+	inForce, inUse int
+	held           []*Lease
+}
+
+// Old and new processes of the user web name different limits for several names, and so does a stranger.
 func TestSimulationOfAlternatingLimits(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
-		if random.oneIn(2) { // The limit is then an addition.
-			w.define("search/*", Definition{Limits: &Limits{Budgets: rate(1000, time.Second, 1000)}})
+		if random.oneIn(2) { // The limit is then an addition, for some of the names or for all.
+			w.define(pick(random, "search/*", "search/a*"), Definition{Limits: &Limits{Budgets: rate(1000, time.Second, 1000)}})
 		}
-		var held []*Lease
-		inForce := 0
-		for step := range 300 {
-			a := Acquire{
-				Wants: []Want{{Semaphore: "search/anna", Permits: 1}}, TTL: Never, Limit: pick(random, 1, 4, 6),
-				PerUser: step == 0 || !random.oneIn(5), Holder: Holder{Principal: "web"},
-			}
-			if step > 0 && random.oneIn(5) {
-				a.Holder.Principal = "stranger"
-			}
-			if a.PerUser && a.Holder.Principal == "web" {
-				inForce = a.Limit
-			}
-
-			e := w.acquireNow(a)
-
-			mismatch := e.Failed != nil && errors.Is(e.Failed, ErrLimitMismatch)
-			if mismatch != (a.Limit != inForce) || (e.Granted != nil) != (!mismatch && len(held) < inForce) {
-				t.Fatalf("with %d of %d held, %+v got %+v", len(held), inForce, a, e)
-			}
-			if e.Granted != nil {
-				held = append(held, e.Granted)
-			}
-			if len(held) > 0 && random.oneIn(3) {
-				i := random.IntN(len(held))
-				w.release(held[i], Usage{})
-				held = slices.Delete(held, i, i+1)
+		users := []*limiterName{{name: "search/anna"}, {name: "search/alex"}, {name: "search/ben"}}
+		for range 500 {
+			user := pick(random, users...)
+			user.ask(w, random)
+			if len(user.held) > 0 && random.oneIn(3) {
+				i := random.IntN(len(user.held))
+				w.release(user.held[i], Usage{})
+				user.inUse -= user.held[i].Permits[0].Weight
+				user.held = slices.Delete(user.held, i, i+1)
 			}
 			if random.oneIn(30) {
 				w.failover()
 			}
 			w.run(time.Second)
 		}
-		if rev := w.state.Preview(w.now, "search/anna").Rev; rev > 1 {
-			t.Errorf("got the revision %d, want replacements to leave it alone", rev)
+		for _, user := range users {
+			if rev := w.state.Preview(w.now, user.name).Rev; rev > 1 {
+				t.Errorf("%s has the revision %d, want replacements to leave it alone", user.name, rev)
+			}
 		}
 	})
+}
+
+// ask makes a random request, and checks its answer. The first request is one of web's limiter.
+func (n *limiterName) ask(w *workload, random dice) {
+	isFirst := n.inForce == 0
+	limit := pick(random, 1, 4, 6)
+	permits := min(limit, pick(random, 1, 1, 2, 3))
+	a := Acquire{
+		Wants: []Want{{Semaphore: n.name, Permits: permits}}, TTL: Never, Limit: limit,
+		PerUser: isFirst || !random.oneIn(5), Holder: Holder{Principal: "web"},
+	}
+	if !isFirst && random.oneIn(5) {
+		a.Holder.Principal = "stranger"
+	}
+	if a.PerUser && a.Holder.Principal == "web" {
+		n.inForce = limit
+	}
+
+	e := w.acquireNow(a)
+
+	mismatch := e.Failed != nil && errors.Is(e.Failed, ErrLimitMismatch)
+	if mismatch != (limit != n.inForce) || (e.Granted != nil) != (!mismatch && n.inUse+permits <= n.inForce) {
+		w.Fatalf("with %d of %d held, %+v got %+v", n.inUse, n.inForce, a, e)
+	}
+	if e.Granted != nil {
+		n.held = append(n.held, e.Granted)
+		n.inUse += permits
+	}
 }
 
 // Each release reports a cost that no budget counts, which causes a warning.

@@ -1,6 +1,7 @@
 package semaphore
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -150,6 +151,38 @@ func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
 			if c.freeAfter > 0 {
 				w.run(c.freeAfter)
 				w.expectKind("a new name afterwards", w.consumeAt("new", "anna", 0, withLimit), nil)
+			}
+		})
+	}
+}
+
+// A lease of three names expires. Their rates refill at once, so only the awaited report keeps the names.
+func TestAllNamesOfAnExpiredLeaseAreKeptForItsReport(t *testing.T) {
+	for _, failover := range []bool{false, true} {
+		t.Run(fmt.Sprint("failover=", failover), func(t *testing.T) {
+			w := newWorkloadWithRoomFor(t, 6)
+			var wants []Want
+			for i, name := range []string{"a", "b", "c"} {
+				w.consumeAt(name, "anna", 0, namingLimit(3), naming(quickRate))
+				wants = append(wants, Want{Semaphore: name, Permits: i + 1})
+			}
+			lease := w.consumeAt("a", "anna", 0, asLease, func(a *Acquire) { a.Wants, a.TTL = wants, time.Second }).Granted
+			w.run(2 * time.Second)
+			if failover {
+				w.failover()
+			}
+
+			w.useLocks("anna", "d", "e", "f", "g", "h", "i")
+			w.expectNames("a", "b", "c", "g", "h", "i")
+
+			used := map[string]int64{rateBudget: 401}
+			if _, err := w.state.ReleaseWith(w.now, Ref{ID: lease.ID}, 0, Usage{Used: used}); !errors.Is(err, ErrExpired) {
+				t.Fatalf("the late release got %v, want %v", err, ErrExpired)
+			}
+			for _, want := range wants {
+				if got := w.state.Preview(w.now, want.Semaphore).Status.Detail.Budgets[0].Balance; got != 600 {
+					t.Errorf("%s has the balance %d after the report, want 600", want.Semaphore, got)
+				}
 			}
 		})
 	}

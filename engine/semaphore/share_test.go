@@ -227,3 +227,29 @@ func TestEstimatesAreHonest(t *testing.T) {
 		t.Errorf("%d of %d waits took longer than the most that they were told", longer, waits)
 	}
 }
+
+// acme has had a costly call, so its tag is 10 s ahead, and its next call waits. Nothing else happens to acme, while
+// one-time tenants keep the budget short. Their grants alone must move acme forward.
+func TestATenantThatOnlyWaitsIsNotStarvedByNewTenants(t *testing.T) {
+	t.Parallel()
+	w := newWorkload(t)
+	w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(100, time.Second, 1000)}})
+	visitors := 0
+	var visit func()
+	visit = func() {
+		visitors++
+		w.job(client{name: fmt.Sprint("visitor ", visitors), cost: 100}, visit)
+	}
+	for range 3 {
+		visit()
+	}
+	w.run(time.Minute)
+
+	w.submit(client{name: "acme", cost: 1000}, 2)
+	w.run(5 * time.Minute)
+
+	served := slices.DeleteFunc(w.grants, func(g loggedGrant) bool { return g.client != "acme" })
+	if len(served) != 2 {
+		t.Errorf("acme got %d grants beside %d visitors, want 2", len(served), visitors)
+	}
+}

@@ -67,6 +67,7 @@ func audit(s *State, records map[string]string) error {
 		}
 		return true
 	})
+	deleteEndedBackoffs(s, semaphores, records)
 	if err := auditExceptions(s, semaphores); err != nil {
 		return err
 	}
@@ -87,6 +88,18 @@ func audit(s *State, records map[string]string) error {
 		return fmt.Errorf("recomputing the queues tells %q that it %s", e.ID, describeEvent(e))
 	}
 	return compareRecords(records, changes)
+}
+
+// deleteEndedBackoffs has s delete the usage record of each plain limit whose backoff is over. The state leaves such a
+// record until its next write, since a backoff in the past has no effect.
+func deleteEndedBackoffs(s *State, semaphores []*semaphore, records map[string]string) {
+	for _, sem := range semaphores {
+		if sem.usage.written && sem.budgets.BackoffUntil() > 0 && !s.hasUsage(sem) {
+			s.markUsageDirty(sem)
+			changes, _ := s.Take()
+			applyChanges(records, changes)
+		}
+	}
 }
 
 // recomputeQueues makes each call that may wake a waiter, and returns an error if a queue's schedule was stale.

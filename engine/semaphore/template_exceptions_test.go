@@ -54,3 +54,22 @@ func TestExceptionsAreListedInPagesAfterAFailover(t *testing.T) {
 		t.Errorf("got more %t and %t, want true and false", moreAfterFirst, moreAfterSecond)
 	}
 }
+
+// t/a and t/c were edited during the trial of t/*. The trial of t/b is its own, and t/x1 has that of another template.
+func TestEnforcingATemplateEndsAllTrialsThatWereCopiedFromIt(t *testing.T) {
+	t.Parallel()
+	w := newScriptRunner()
+	w.do(t, "template t/* limit=1 observe", "template t/x* limit=1 observe")
+	for name, trialOf := range map[string]string{"t/a": "t/*", "t/b": "", "t/c": "t/*", "t/x1": "t/x*"} {
+		d := Definition{Limit: 2, ObserveOnly: true, TrialOf: trialOf}
+		failOnPutError(t)(w.Put(w.now, time.Time{}, name, d, Condition{}, "ops"))
+	}
+
+	w.do(t, "new leader", "template t/* limit=1", "new leader")
+
+	for name, want := range map[string]bool{"t/a": false, "t/b": true, "t/c": false, "t/x1": true} {
+		if got := w.Preview(w.now, name).Definition.ObserveOnly; got != want {
+			t.Errorf("%s only observes: got %t, want %t", name, got, want)
+		}
+	}
+}

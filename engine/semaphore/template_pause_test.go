@@ -51,3 +51,23 @@ func TestAPauseKeepsWhoMadeItAndWhy(t *testing.T) {
 	expectAfterFailover("db/own", Pause{Reason: "one", By: "ci", At: 1000})
 	expectAfterFailover("db/other", Pause{})
 }
+
+// t/1 is exempt from a pause of its template. That pause ends, but the next leader finds the old record of t/1, and has
+// lost the definition to which it refers. So the end of the exemption is all that its sweep changes. If the leader did
+// not store that, a later leader could exempt t/1 from the template's next pause.
+func TestASpentExemptionStaysEndedAfterAFailover(t *testing.T) {
+	t.Parallel()
+	w := newScriptRunner()
+	w.do(t, "template t/* limit=1 paused", "resume t/1")
+	exempt := w.records[semaphorePrefix+"t/1"]
+	w.do(t, "template t/* limit=1")
+	w.records[semaphorePrefix+"t/1"] = exempt
+	w.lead(nextLeader(t, w.State, w.now, w.records))
+	w.flush(t)
+
+	w.do(t, "after 1s", "new leader")
+
+	if exceptions := w.exceptions.Keys(); len(exceptions) > 0 {
+		t.Errorf("the next leader has loaded the exceptions %q, want none", exceptions)
+	}
+}

@@ -233,6 +233,7 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 	const ms = time.Millisecond
 	type advice struct{ RetryAfter, Cautious time.Duration }
 	try := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}}}
+	two := Acquire{Wants: []Want{{Semaphore: "db", Permits: 2}}}
 	poll := Acquire{Wants: try.Wants, Key: "job", Stay: 2 * time.Second}
 	both := Acquire{Wants: []Want{{Semaphore: "db", Permits: 1}, {Semaphore: "gpu", Permits: 1}}}
 	// Before its steps, each case has held db three times for 100 ms.
@@ -249,6 +250,15 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 		{"a lease that expires first", []string{"a: acquire db ttl=1s", "after 950ms"}, try, advice{50 * ms, 0}},
 		{"a poller", []string{"a: acquire db", "b: acquire db"}, poll, advice{250 * ms, 1000 * ms}},
 		{"several semaphores", []string{"put gpu limit=1", "a: acquire db"}, both, advice{5000 * ms, 0}},
+		{
+			"two of four permits, half a turn after the first caller",
+			[]string{"put db limit=4", "a: acquire db=4", "b: acquire db=2"}, two, advice{100*ms + 125*ms/2, 5000 * ms},
+		},
+		{
+			"a tenant at its cap, beside another",
+			[]string{"put db limit=9 share_by=user share_max=2", "a: acquire db=2", "b: acquire db=2 by=ben", "c: acquire db=2"},
+			two, advice{250 * ms, 5000 * ms},
+		},
 		{"min_hold", []string{"put db limit=1 min_hold=1s", "a: acquire db"}, try, advice{5000 * ms, 0}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
