@@ -17,6 +17,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/permitd/permitd/server/internal/clientaddr"
 )
 
 const (
@@ -61,8 +63,7 @@ func endsLikeAHash(text string) bool {
 	return tilde >= 0 && text[tilde] == '~' && strings.Trim(text[tilde+1:], "0123456789abcdef") == ""
 }
 
-// textOf drops the port of an address, and replaces an IPv6 address with its /64, because one subscriber owns all of
-// that. It escapes any other ID.
+// textOf drops an address's port, and replaces a subscriber's IPv6 address with its /64. It escapes any other ID.
 func textOf(user string) string {
 	colon := strings.LastIndexByte(user, ':')
 	if colon < 0 {
@@ -71,21 +72,10 @@ func textOf(user string) string {
 	if _, err := netip.ParseAddrPort(user); err == nil && len(user[colon+1:]) <= portDigitsMax {
 		user = strings.TrimSuffix(strings.TrimPrefix(user[:colon], "["), "]")
 	}
-	address, err := netip.ParseAddr(user)
-	switch {
-	case err == nil && address.Unmap().Is4():
-		return address.Unmap().String()
-	case err == nil && isInSubscriberNetwork(address):
-		return netip.PrefixFrom(address, 64).Masked().String()
+	if network, ok := clientaddr.NetworkOf(user); ok {
+		return network
 	}
 	return escape(user)
-}
-
-// isInSubscriberNetwork is false for IDs that only look like addresses, such as 7::42. It is also false for the hosts
-// in fe80::/64, and for NAT64, whose network 64:ff9b::/96 has all IPv4 callers.
-func isInSubscriberNetwork(address netip.Addr) bool {
-	b := address.As16()
-	return b[0] >= 0x20 && [6]byte(b[2:8]) != [6]byte{}
 }
 
 // escape writes %, / and each byte of invalid UTF-8 as in a URL.

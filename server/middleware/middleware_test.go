@@ -75,7 +75,8 @@ func TestAClientsNetworkIsItsIPv4AddressOrItsSlash64(t *testing.T) {
 		"[::ffff:192.0.2.7]:80":     "192.0.2.7",
 		"[2001:db8:0:1:a:b:c:d]:80": "2001:db8:0:1::/64",
 		"2001:DB8:0:1::9":           "2001:db8:0:1::/64",
-		"[fe80::1%eth0]:80":         "fe80::/64",
+		"[fe80::1%eth0]:80":         "fe80::1%eth0",
+		"[64:ff9b::c000:207]:80":    "64:ff9b::c000:207",
 		"@":                         "@",
 	} {
 		r.RemoteAddr = peer

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -132,16 +131,12 @@ func addressOf(peer string) string {
 	return peer
 }
 
-// networkOf returns the /64 of an IPv6 address, because one user has all of it. Any other address stands for itself.
+// networkOf returns the /64 of a subscriber's IPv6 address. Any other address stands for itself.
 func networkOf(address string) string {
-	ip, err := netip.ParseAddr(address)
-	switch {
-	case err != nil:
-		return address
-	case ip.Unmap().Is4():
-		return ip.Unmap().String()
+	if network, ok := clientaddr.NetworkOf(address); ok {
+		return network
 	}
-	return netip.PrefixFrom(ip, 64).Masked().String()
+	return address
 }
 
 // hash returns the first 16 hex digits of a value's SHA-256.

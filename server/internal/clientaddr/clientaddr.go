@@ -55,6 +55,24 @@ func Of(r *http.Request, proxies []netip.Prefix) string {
 	return address.String()
 }
 
+// NetworkOf returns the /64 of a subscriber's IPv6 address, because one subscriber owns all of that. For an IPv4
+// address, also a mapped one, it returns that address. Any other text is no subscriber's, and ok is false. That includes
+// IDs that only look like addresses, such as 7::42, the hosts in fe80::/64, and NAT64, whose one network 64:ff9b::/96
+// has all IPv4 callers.
+func NetworkOf(text string) (network string, ok bool) {
+	address, err := netip.ParseAddr(text)
+	if err != nil {
+		return "", false
+	}
+	if address.Unmap().Is4() {
+		return address.Unmap().String(), true
+	}
+	if b := address.As16(); b[0] < 0x20 || [6]byte(b[2:8]) == [6]byte{} {
+		return "", false
+	}
+	return netip.PrefixFrom(address, 64).Masked().String(), true
+}
+
 // IsForwardedFromElsewhere reports whether a proxy's header names a caller that is not at a loopback address. Every
 // entry counts, because the caller can write the first ones itself. So does a hidden address, such as for=unknown.
 func IsForwardedFromElsewhere(r *http.Request) bool {
