@@ -249,10 +249,11 @@ test("an HTTP/2 response whose lease is lost ends with an error", async t => {
     return body
   })))
   const download = caller.request({":path": "/"}).on("error", () => {})
+  const closed = new Promise(resolve => download.on("close", resolve))
   await once(download, "data")
 
   await callAPI("POST", `semaphores/${visit.name}%2Fanna/leases/${visit.admission.lease.id}/revoke`, {})
-  await new Promise(resolve => download.on("close", resolve))
+  await closed
 
   caller.destroy()
   assert.equal(download.rstCode, http2.constants.NGHTTP2_INTERNAL_ERROR)
