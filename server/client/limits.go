@@ -59,6 +59,8 @@ type Balance struct {
 	WindowMS int64 `json:"window_ms"`
 	// RefillMS is the time until there is more to spend, or 0 if the budget is full.
 	RefillMS int64 `json:"refill_ms"`
+	// Counts is the budget's Budget.Counts. An older server leaves it empty.
+	Counts string `json:"counts,omitempty"`
 }
 
 // Trial comes with the budgets of a grant or a refusal if one of the semaphores has Definition.ObserveOnly. It

@@ -26,7 +26,7 @@ type Admission struct {
 	paid map[string]int64
 	// permit is nil for a call that has neither a concurrency nor a cost to settle.
 	permit *permit
-	// correction is by how much Settle has changed the cost. It is guarded by permit.mu.
+	// correction is by how much a policy or Settle has changed the cost. It is guarded by permit.mu.
 	correction int64
 	released   atomic.Bool
 }
@@ -53,20 +53,14 @@ func (a *Admission) Lease() *client.Lease {
 }
 
 // Settle notes the real cost of the request. The release refunds or charges the difference to the estimate, which
-// otherwise stands. In an outage, and after a [Limiter.Handler] has returned, Settle does nothing.
+// otherwise stands. In an outage, and after a [Limiter.Handler] has released the permit, Settle does nothing.
 //
-// It panics if the program is wrong: after Release, if used is negative, and if the call had neither a Call.Cost nor a
-// concurrency.
-func (a *Admission) Settle(used int64) {
-	switch {
-	case a.permit == nil:
-		panic("limiter: Settle needs a Call with a Cost of at least 1")
-	case used < 0:
-		panic("limiter: Settle needs a cost that is not negative")
-	case a.released.Load() && a.byHandler: // A goroutine that outlives its handler must not crash the process.
-		return
-	case a.released.Load():
-		panic("limiter: Settle must come before Release")
+// It fails only if the program is wrong: after Release, if used is negative, and if the call had neither a Call.Cost nor
+// a concurrency. The limiter logs each of these errors once, so you need not check them.
+func (a *Admission) Settle(used int64) error {
+	if err := a.checkSettle(used); err != nil {
+		a.limiter.warnOnce("a limiter cannot settle, so the estimate stands: " + err.Error())
+		return err
 	}
 	p := a.permit
 	p.mu.Lock()
@@ -74,6 +68,21 @@ func (a *Admission) Settle(used int64) {
 	correction := min(used, costMax) - costIn(a.paid, requests)
 	p.owe(requests, correction-a.correction)
 	a.correction = correction
+	return nil
+}
+
+var errNegativeCost = errors.New("a cost must not be negative")
+
+func (a *Admission) checkSettle(used int64) error {
+	switch {
+	case a.permit == nil:
+		return errors.New("only a Call with a Cost of at least 1 can be settled")
+	case used < 0:
+		return errNegativeCost
+	case a.released.Load() && !a.byHandler:
+		return errors.New("the admission was released already: call Settle before Release")
+	}
+	return nil
 }
 
 // Release gives the permit back, and does not wait for the server. Further calls do nothing.
@@ -88,7 +97,7 @@ func (a *Admission) Release() {
 type permit struct {
 	// lease is nil in an outage.
 	lease *client.Lease
-	// paid is the cost with which the lease was acquired.
+	// paid is what the server has charged for the lease.
 	paid map[string]int64
 	// freeLocal ends the count of the request in its own process. It is nil if the request is not counted.
 	freeLocal func()

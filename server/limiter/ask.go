@@ -32,6 +32,9 @@ func (a *Admission) decide(ctx context.Context, user string, call Call) (err err
 	if err != nil {
 		return err
 	}
+	if call.Cost < 0 { // The server would refuse it too, but does not see a cost that is owed.
+		return errNegativeCost
+	}
 	a.ctx = ctx
 	a.earlier = FromContext(ctx)
 	request := l.requestFor(call)
@@ -60,11 +63,16 @@ func (a *Admission) consume(request client.Request) error {
 	if err != nil {
 		return l.unlessFailingOpen(err)
 	}
-	if len(consumed.Budgets) == 0 {
-		l.warnOnce("a limiter limits nothing, because it finds no budget and has no concurrency")
-	}
-	a.budgets = limiting.Enforced(consumed.Budgets, consumed.Trial)
+	a.noteBudgets(consumed.Budgets, consumed.Trial)
 	return nil
+}
+
+// noteBudgets keeps the budgets of a grant for the headers.
+func (a *Admission) noteBudgets(all map[string]client.Balance, trial *client.Trial) {
+	if len(all) == 0 && a.limiter.options.Concurrency == 0 {
+		a.limiter.warnOnce("a limiter limits nothing, because it finds no budget and has no concurrency")
+	}
+	a.budgets = limiting.Enforced(all, trial)
 }
 
 func (l *Limiter) consume(ctx context.Context, semaphore string, r client.Request) (c client.Consumed, err error) {
@@ -80,7 +88,7 @@ func (l *Limiter) consume(ctx context.Context, semaphore string, r client.Reques
 // acquire gives the admission a permit, even after an error.
 func (a *Admission) acquire(request client.Request) error {
 	l := a.limiter
-	p := &permit{holders: 1, paid: request.Cost, owed: map[string]int64{}}
+	p := &permit{holders: 1, owed: map[string]int64{}}
 	a.permit = p
 	request.Limit = l.options.Concurrency
 	request.PerUser = true
@@ -106,7 +114,9 @@ func (a *Admission) acquire(request client.Request) error {
 		return errOutage
 	}
 
-	a.budgets = limiting.Enforced(p.lease.Budgets, p.lease.Trial)
+	a.noteBudgets(p.lease.Budgets, p.lease.Trial)
+	p.paid = chargedFor(p.lease, request.Cost)
+	a.correction = costIn(p.paid, requests) - costIn(request.Cost, requests)
 	if l.options.Concurrency == 0 { // The lease only carries the cost, so its loss cuts nothing off.
 		return nil
 	}
@@ -119,23 +129,19 @@ func (a *Admission) acquire(request client.Request) error {
 	return nil
 }
 
-// acquireWithAnyLimit asks again with the user's limit if the server keeps that of an earlier deployment.
+// acquireWithAnyLimit asks again with the user's limit if the server keeps that of another caller.
 func (l *Limiter) acquireWithAnyLimit(ctx context.Context, semaphore string, r client.Request) (*client.Lease, error) {
 	ctx = callopt.ForLimiter(ctx)
 	lease, err := l.client.Acquire(ctx, semaphore, r)
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Is(client.ErrLimitMismatch) && p.Existing > 0 {
-		command := fmt.Sprintf("permitd template put '%s/*' %d", l.name, r.Limit)
-		if l.options.Rate != "" { // Without it, all users would fill the room for names whose requests name a rate.
-			command += fmt.Sprintf(" --rate '%s'", l.options.Rate)
-		}
-		l.warnOnce("a limiter has a new concurrency", "advice",
-			fmt.Sprintf("known users keep %d; this template changes all users: `%s`", p.Existing, command))
+		l.warnOnce("a limiter's known users keep another concurrency, because of an older server or another token",
+			"concurrency", r.Limit, "kept", p.Existing)
 		r.Limit = p.Existing
 		lease, err = l.client.Acquire(ctx, semaphore, r)
 	}
 	isAboveLimit := func(slot int) bool { return slot >= r.Limit }
 	if err == nil && r.Limit > 0 && !lease.OverLimit && slices.ContainsFunc(lease.Permits[0].Slots, isAboveLimit) {
-		l.warnOnce("a template or a declaration overrides a limiter's concurrency with a higher limit")
+		l.warnOnce("a template, a declaration or another process gives a limiter's users a higher limit")
 	}
 	return lease, err
 }

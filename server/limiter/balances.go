@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 
 	"github.com/permitd/permitd/server/client"
 )
@@ -43,20 +45,14 @@ func (l *Limiter) Reset(ctx context.Context, user string, call ...Call) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	err = l.ask(ctx, cancel, request, func(r client.Request) error {
-		if r.Rate == "" {
-			return l.refillOperatorsRates(ctx, semaphore)
+		if r.Rate != "" {
+			_, err := l.client.Consume(ctx, semaphore, r)
+			if !isKind(err, client.KindLimitMismatch) && !isKind(err, client.KindUpgradeRequired) {
+				return err
+			}
 		}
-		_, err := l.client.Consume(ctx, semaphore, r)
-		if errors.Is(err, client.ErrLimitMismatch) {
-			return l.refillOperatorsRates(ctx, semaphore)
-		}
-		return err
+		return l.unlessBalanceStands(l.refillOperatorsRates(ctx, semaphore))
 	})
-	p, isProblem := errors.AsType[*client.Problem](err)
-	if err == errOtherRate || (isProblem && (p.Kind == client.KindForbidden || p.Kind == client.KindUpgradeRequired)) {
-		l.warnOnce("a limiter cannot reset a user, whose balance stands", "error", err)
-		return nil
-	}
 	return l.unlessFailingOpen(err)
 }
 
@@ -68,36 +64,54 @@ func (l *Limiter) freeRequestFor(call Call) client.Request {
 	return request
 }
 
-var errOtherRate = errors.New("another caller's rate is in force")
+var errOtherRate = errors.New("another caller's rate is in force, or the server is too old")
 
 // refillOperatorsRates fills the rates that a template or a declaration gives a semaphore. Its quotas stay as they are.
 func (l *Limiter) refillOperatorsRates(ctx context.Context, name string) error {
 	s, err := l.client.Semaphore(ctx, name)
 	if err != nil {
-		return unlessUnknown(err)
+		return err
 	}
+	rates := ratesOfRequests(s.Definition.Lists())
 	isOperators := s.Declared || s.Status.Template != ""
-	if s.Status.Named.Rate != "" {
+	if s.Status.Named.Rate != "" || (len(rates) > 0 && !isOperators) {
 		return errOtherRate
 	}
-	for budget, b := range s.Definition.Lists().Budgets {
-		if b.Rate == "" || cmp.Or(b.Counts, budget) != requests {
-			continue
-		}
-		if !isOperators {
-			return errOtherRate
-		}
+	for budget := range rates {
 		if _, err := l.client.Refill(ctx, name, client.Refill{Budget: budget}); err != nil {
-			return unlessUnknown(err)
+			return err
 		}
 	}
 	return nil
 }
 
-// unlessUnknown drops the error for a semaphore that does not exist, whose user has spent nothing.
-func unlessUnknown(err error) error {
-	if errors.Is(err, client.ErrUnknownSemaphore) {
+// ratesOfRequests returns the names of the rates that count requests, also of those that each tenant has.
+func ratesOfRequests(limits client.Limits) map[string]bool {
+	rates := map[string]bool{}
+	for _, budgets := range append(slices.Collect(maps.Values(limits.ShareBudgets)), limits.Budgets) {
+		for name, b := range budgets {
+			if b.Rate != "" && cmp.Or(b.Counts, name) == requests {
+				rates[name] = true
+			}
+		}
+	}
+	return rates
+}
+
+// unlessBalanceStands drops an error of refillOperatorsRates that is the server's answer, so that no login fails.
+func (l *Limiter) unlessBalanceStands(err error) error {
+	_, isProblem := errors.AsType[*client.Problem](err)
+	switch {
+	case errors.Is(err, client.ErrUnknownSemaphore): // The user has spent nothing.
+		return nil
+	case err == errOtherRate, isProblem && !client.IsUnavailable(err):
+		l.warnOnce("a limiter cannot reset a user, whose balance stands", "error", err)
 		return nil
 	}
 	return err
+}
+
+func isKind(err error, kind string) bool {
+	p, ok := errors.AsType[*client.Problem](err)
+	return ok && p.Kind == kind
 }

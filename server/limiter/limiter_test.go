@@ -85,12 +85,6 @@ func breakLease(t *testing.T, c *client.Client, r *http.Request) {
 	}
 }
 
-func panicOf(f func()) (reason any) {
-	defer func() { reason = recover() }()
-	f()
-	return nil
-}
-
 func TestNewRefusesWhatWouldNotLimitAsExpected(t *testing.T) {
 	t.Parallel()
 	c, err := client.New(client.Config{URL: testenv.Address(t)})
@@ -326,9 +320,12 @@ func TestHandlerLeavesNoUploadOnDisk(t *testing.T) {
 	}
 }
 
-func TestSettlePanicsIfTheProgramIsWrong(t *testing.T) {
+// A panic would end the process if a goroutine settled after its caller had hung up.
+func TestSettleFailsAndLogsIfTheProgramIsWrong(t *testing.T) {
 	t.Parallel()
-	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "100/24h"})
+	logged := make(lines, 1)
+	options := limiter.Options{Rate: "100/24h", Log: slog.New(slog.NewTextHandler(logged, nil))}
+	l := newLimiter(t, permitdtest.Start(t).Client, options)
 	admit := func(call limiter.Call) *limiter.Admission {
 		a, _ := l.Admit(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil), "anna", call)
 		t.Cleanup(a.Release)
@@ -337,13 +334,16 @@ func TestSettlePanicsIfTheProgramIsWrong(t *testing.T) {
 	released := admit(limiter.Call{Cost: 5})
 	released.Release()
 
-	for want, settle := range map[string]func(){
-		"a Call with a Cost": func() { admit(limiter.Call{}).Settle(1) },
-		"before Release":     func() { released.Settle(1) },
-		"not negative":       func() { admit(limiter.Call{Cost: 5}).Settle(-1) },
+	for want, settle := range map[string]func() error{
+		"a Call with a Cost": func() error { return admit(limiter.Call{}).Settle(1) },
+		"before Release":     func() error { return released.Settle(1) },
+		"not be negative":    func() error { return admit(limiter.Call{Cost: 5}).Settle(-1) },
 	} {
-		if got, _ := panicOf(settle).(string); !strings.Contains(got, want) {
-			t.Errorf("got the panic %q, want one with %q", got, want)
+		if err := settle(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
+		if line := testenv.Receive(t, "a warning", logged); !strings.Contains(line, want) {
+			t.Errorf("got the warning %s, want one with %q", line, want)
 		}
 	}
 }
@@ -357,9 +357,7 @@ func TestSettleIsHarmlessAfterAHandlerHasReturned(t *testing.T) {
 	wantStatus(t, l.Handler(anna, keep, limiter.Call{Cost: 5}), http.StatusOK)
 	awaitInUse(t, c, 0)
 
-	if got := panicOf(func() { a.Settle(1) }); got != nil {
-		t.Errorf("got the panic %v, want none", got)
-	}
+	testenv.NoError(t, a.Settle(1))
 	testenv.NoError(t, a.Lease().Backoff(time.Second))
 }
 

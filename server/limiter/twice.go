@@ -7,10 +7,10 @@ package limiter
 // first has paid 1, and the second costs 800. The second checks that 800 are left, and the release reports 801 as used.
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"net/http"
-	"strings"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/internal/limiting"
@@ -83,7 +83,7 @@ func (a *Admission) payAtRelease(request client.Request) error {
 	peek.Cost = nil
 	peek.Wait = client.NoWait
 	found, err := l.consume(a.ctx, a.semaphore, peek)
-	if problem, ok := errors.AsType[*client.Problem](err); ok && problem.Kind == client.KindUpgradeRequired {
+	if isKind(err, client.KindUpgradeRequired) {
 		found, err = client.Consumed{Budgets: p.lease.Budgets, Trial: p.lease.Trial}, nil
 	}
 	if err == nil {
@@ -107,9 +107,10 @@ func (p *permit) oweIfCovered(costs map[string]int64, found client.Consumed) (ma
 	enforced := limiting.Enforced(found.Budgets, found.Trial)
 	left := map[string]client.Balance{}
 	for budget, b := range enforced {
-		cost := costIn(costs, costNameOf(budget))
+		name := costNameOf(budget, b)
+		cost := costIn(costs, name)
 		after := b
-		after.Remaining -= p.owed[costNameOf(budget)] + cost
+		after.Remaining -= p.owed[name] + cost
 		left[budget] = after
 		if after.Remaining < 0 && cost > 0 {
 			refillMS := float64(-after.Remaining) * float64(b.WindowMS) / float64(max(1, b.Quota))
@@ -143,8 +144,8 @@ func (a *Admission) difference(costs map[string]int64) (unpaid, highest map[stri
 // costNames returns the names in costs, and those of the costs that the budgets count.
 func costNames(budgets map[string]client.Balance, costs map[string]int64) map[string]bool {
 	names := map[string]bool{}
-	for budget := range budgets {
-		names[costNameOf(budget)] = true
+	for budget, b := range budgets {
+		names[costNameOf(budget, b)] = true
 	}
 	for name := range costs {
 		names[name] = true
@@ -152,12 +153,17 @@ func costNames(budgets map[string]client.Balance, costs map[string]int64) map[st
 	return names
 }
 
-// costNameOf returns the name of the cost that a budget counts. The rates of a list are requests, requests2 and so on.
-func costNameOf(budget string) string {
-	if strings.TrimRight(budget, "0123456789") == requests {
-		return requests
+// costNameOf returns the name of the cost that a budget counts.
+func costNameOf(budget string, b client.Balance) string { return cmp.Or(b.Counts, budget) }
+
+// chargedFor returns what a lease has paid, by the name of the cost. A policy may have changed the requested costs.
+func chargedFor(lease *client.Lease, requested map[string]int64) map[string]int64 {
+	charged := map[string]int64{}
+	maps.Copy(charged, requested)
+	for budget, cost := range lease.Permits[0].Cost {
+		charged[costNameOf(budget, lease.Budgets[budget])] = cost
 	}
-	return budget
+	return charged
 }
 
 // costIn returns the cost with this name, which is 1 by default.

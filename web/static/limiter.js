@@ -208,7 +208,7 @@ export class Limiter {
   async #admitAgain(earlier, {request, isEstimate}, reply) {
     /** @type {Amounts} */
     const cost = {}
-    for (const name of Object.keys({...earlier.cost, ...request.cost}).map(costNameOf)) {
+    for (const name of Object.keys({...earlier.cost, ...request.cost})) {
       cost[name] = Math.max(0, amountIn(request.cost, name) - amountIn(earlier.cost, name))
     }
     const lacksLease = (this.#concurrency || isEstimate) && !earlier.hold
@@ -297,13 +297,15 @@ export class Limiter {
    */
   async #owe(hold, {request}) {
     const {semaphore, lease} = hold
-    const names = Object.keys(lease?.budgets ?? {}).map(costNameOf)
+    const granted = lease?.budgets ?? {}
+    const names = Object.keys(granted).map(budget => costNameOf(budget, granted))
     const cost = {...Object.fromEntries(names.map(name => [name, 1])), ...request.cost}
     const budgets = lease && names.length > 0 ? await this.#backend.peekBeside(lease, semaphore, request) : {}
     const left = hold.budgetsAfter(budgets, cost)
-    const [short] = Object.keys(left).filter(budget => left[budget].remaining < 0 && cost[costNameOf(budget)] > 0)
+    const priceIn = (/** @type {string} */ budget) => cost[costNameOf(budget, budgets)]
+    const short = Object.keys(left).find(budget => left[budget].remaining < 0 && priceIn(budget) > 0)
     if (short) {
-      if (cost[costNameOf(short)] > budgets[short].remaining) await this.#backend.checkBurst(semaphore, request)
+      if (priceIn(short) > budgets[short].remaining) await this.#backend.checkBurst(semaphore, request)
       const {remaining, quota, window_ms: windowMs, refill_ms: refillMs = 0} = left[short]
       const retryAfter = Math.max(refillMs, Math.min(1, -remaining / quota) * windowMs)
       throw new Refused(429, headersOf(hold.budgetsAfter(budgets, {}), retryAfter))
@@ -322,7 +324,9 @@ export class Limiter {
     if (grant && !this.#concurrency && Object.keys(grant.budgets).length === 0) {
       this.#backend.warnOnce("unlimited", "limits nothing, because it finds no budget and has no concurrency")
     }
-    const cost = Object.assign(/** @type {Amounts} */ ({}), call.request.cost, grant?.cost)
+    /** @type {Amounts} A grant has the cost by budget, and a policy may have changed it. */
+    const cost = {...call.request.cost}
+    for (const budget in grant?.cost) cost[costNameOf(budget, grant.budgets)] = grant.cost[budget]
     return {semaphore, cost, admission: {headers: headersOf(grant ? enforcedIn(grant) : {}), settle: refuseToSettle}}
   }
 }
@@ -339,7 +343,8 @@ const kindOf = error => error.cause?.kind
  * @returns {Amounts}
  */
 function amountsOf(amounts) {
-  if (typeof amounts === "number") return {requests: amounts}
+  // A caller may have chosen the number, so one that is too large to send becomes one that no burst covers.
+  if (typeof amounts === "number") return {requests: Math.min(amounts, Number.MAX_SAFE_INTEGER)}
   return amounts?.[Symbol.toStringTag] === "Map" ? Object.fromEntries(amounts) : amounts
 }
 

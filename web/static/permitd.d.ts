@@ -146,6 +146,8 @@ export interface Balance {
   window_ms: number
   /** Until there is more. 0 or missing: the budget is full. */
   refill_ms?: number
+  /** The name of the cost that the budget counts. Missing: the budget's own name. */
+  counts?: string
 }
 
 /** The result of consume. */

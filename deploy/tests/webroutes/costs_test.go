@@ -114,6 +114,11 @@ func resetAUser(s *site) {
 	s.get(1, "anna").want(http.StatusOK)
 	s.get(1, "ben").want(http.StatusTooManyRequests)
 	s.wantBalances(paid, "map[requests:5]")
+
+	// A limiter without a rate has nothing to give back, and no reason to warn.
+	s.useLimiter(options{Concurrency: 1})
+	s.hold(1, "anna")
+	s.wantReset(s.order("anna"), true)
 }
 
 // A correct password must not give a user the operator's quota back.
@@ -135,6 +140,18 @@ func resetUnderATemplate(s *site) {
 			s.Errorf("got the balances %s after one request, want 2 requests", before)
 		}
 	}
+}
+
+func resetATenantsRate(s *site) {
+	s.options = options{Attributes: map[string]string{"tenant": "acme"}}
+	budgets := map[string]map[string]client.Budget{"*": {"requests": {Rate: "3/24h"}}}
+	s.putTemplate(client.Definition{Limit: 5, ShareBy: "tenant", Limits: &client.Limits{ShareBudgets: budgets}})
+	s.get(1, "anna").want(http.StatusOK)
+	s.wantLeft("anna", 2)
+
+	s.wantReset(s.order("anna"), true)
+
+	s.wantLeft("anna", 3)
 }
 
 // Otherwise a route with a high rate could refill one with a low rate.
@@ -169,7 +186,7 @@ func refuseAnImpossibleCost(s *site) {
 	s.options = options{Rate: "10/24h", FailOpen: true}
 	s.get(0, "anna").want(http.StatusOK)
 
-	for _, cost := range []any{11, requestsOf(11)} {
+	for _, cost := range []any{11, requestsOf(11), int64(1) << 60} {
 		refusal := s.send(1, s.costing("anna", cost)).want(http.StatusUnprocessableEntity)
 		if got := refusal.Get("Retry-After"); got != "" {
 			s.Errorf("got Retry-After: %s for the cost %v, want none, since waiting cannot help", got, cost)
@@ -305,6 +322,8 @@ func settleAFurtherAdmit(s *site) {
 		{cost: 800, used: 100, wantStatus: http.StatusOK, wantLeft: 899},
 		{cost: 100, used: 300, wantStatus: http.StatusOK, wantLeft: 598},
 		{cost: 800, wantStatus: http.StatusTooManyRequests, wantLeft: 597},
+		{cost: 1001, wantStatus: http.StatusUnprocessableEntity, wantLeft: 596},
+		{cost: -5, wantStatus: http.StatusInternalServerError, wantLeft: 595},
 	} {
 		o := s.costing("anna", step.cost)
 		o.Earlier = []meeting{{User: "anna"}}
@@ -313,6 +332,61 @@ func settleAFurtherAdmit(s *site) {
 		s.send(1, o).want(step.wantStatus)
 		s.wantLeftAfterRelease("anna", step.wantLeft)
 	}
+}
+
+// No budget has the name of the cost that it counts.
+func payWhatBudgetsCount(s *site) {
+	for concurrency := range 2 {
+		s.useLimiter(options{Concurrency: concurrency})
+		s.putTemplate(client.Definition{Limit: 1, Limits: &client.Limits{Budgets: map[string]client.Budget{
+			"calls": {Rate: thousand, Counts: "requests"},
+			"text":  {Rate: thousand, Counts: "tokens"},
+		}}})
+		meetTwice := func(user string, cost any, explicit bool) *call {
+			o := s.costing(user, cost)
+			o.Earlier = []meeting{{User: user}}
+			o.Explicit = explicit
+			return s.send(1, o)
+		}
+		wantLeft := func(user, want string) {
+			s.Helper()
+			s.awaitPermits(user, idle)
+			s.wantBalances(s.order(user), want)
+		}
+
+		meetTwice("anna", map[string]int64{"tokens": 600}, true).want(http.StatusOK)
+		wantLeft("anna", "map[calls:998 text:399]")
+		meetTwice("anna", map[string]int64{"tokens": 600}, true).want(http.StatusTooManyRequests)
+		wantLeft("anna", "map[calls:997 text:398]")
+
+		meetTwice("ben", 600, false).want(http.StatusOK)
+		if s.framework.hasMiddleware {
+			wantLeft("ben", "map[calls:400 text:999]")
+		} else {
+			wantLeft("ben", "map[calls:399 text:998]")
+		}
+	}
+}
+
+// The policy turns 400 bytes into 100 requests. Only settle may give those back.
+func keepAPolicysCost(s *site) {
+	s.options = options{Concurrency: 1, Attributes: map[string]string{"bytes": "400"}}
+	s.putTemplate(client.Definition{
+		Limit:  1,
+		Limits: &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: thousand}}},
+		Policy: &client.Binding{Name: "builtin:size", Config: "bytes 4 requests", Timeout: "500ms"},
+	})
+	twice := s.costing("anna", 5)
+	twice.Earlier = []meeting{{User: "anna"}}
+	twice.Explicit = true
+	settled := s.costing("ben", 5)
+	settled.Settle = new(int64(30))
+
+	s.send(1, twice).want(http.StatusOK)
+	s.send(1, settled).want(http.StatusOK)
+
+	s.wantLeftAfterRelease("anna", 895)
+	s.wantLeftAfterRelease("ben", 970)
 }
 
 func hideUsersFromMetrics(s *site) {

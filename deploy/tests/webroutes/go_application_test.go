@@ -198,7 +198,9 @@ func runHandler(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o or
 		_ = gate.Close()
 	}
 	if o.Settle != nil {
-		admission.Settle(*o.Settle)
+		if err := admission.Settle(*o.Settle); err != nil {
+			return err
+		}
 	}
 	fmt.Fprint(w, "ok")
 	return nil

@@ -220,6 +220,8 @@ type Balance struct {
 	Quota     int64 `json:"quota"`     // How much the budget gives in each `window_ms`, with its present top-up.
 	WindowMS  int64 `json:"window_ms"` // The period of the rate or quota, in milliseconds. A month counts as 30 days.
 	RefillMS  int64 `json:"refill_ms"` // The milliseconds until there is more to spend. It is 0 if the budget is full.
+	// The name of the cost that the budget counts. If it is missing, that cost has the budget's own name.
+	Counts string `json:"counts,omitempty"`
 }
 
 func reportOf(r *semaphore.Report) Report {
@@ -248,6 +250,7 @@ func BalanceOf(b semaphore.BudgetStatus) Balance {
 		Quota:     b.Budget.Amount + b.TopUp,
 		WindowMS:  b.Budget.Period().Milliseconds(),
 		RefillMS:  (b.Refill + time.Millisecond - 1).Milliseconds(),
+		Counts:    b.Budget.Counts,
 	}
 }
 

@@ -15,10 +15,11 @@ import (
 
 // Balance is what remains of a budget, as the server and the Go client both have it.
 type Balance = struct {
-	Remaining int64 `json:"remaining"`
-	Quota     int64 `json:"quota"`
-	WindowMS  int64 `json:"window_ms"`
-	RefillMS  int64 `json:"refill_ms"`
+	Remaining int64  `json:"remaining"`
+	Quota     int64  `json:"quota"`
+	WindowMS  int64  `json:"window_ms"`
+	RefillMS  int64  `json:"refill_ms"`
+	Counts    string `json:"counts,omitempty"`
 }
 
 // integerMax is the largest integer of a structured field (RFC 9651).

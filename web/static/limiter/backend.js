@@ -8,7 +8,7 @@ import {builtin, performance, sleep, sleepInBackground, timers} from "./runtime.
 /** @import {Balance, Consumed, ConsumeRequest, Lease, Permitd, Request} from "../permitd.js" */
 /** @import {Response} from "./responses.js" */
 
-/** @typedef {{rate?: string, concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings */
+/** @typedef {{concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings */
 
 // A caller can send its next request before its last one has released the permit, so a request waits a little.
 export const concurrencyWait = 100
@@ -109,7 +109,8 @@ export class Backend {
       } catch (error) {
         const existingLimit = error instanceof Problem && error.kind === "limit_mismatch" && Number(error.existing)
         if (existingLimit && limit && limit === concurrency) {
-          this.#warnOfMismatch(existingLimit)
+          this.warnOnce("mismatch", `has concurrency ${concurrency}, but known users keep ${existingLimit}, ` +
+            "because of an older server or another token")
           limit = existingLimit
           continue
         }
@@ -132,18 +133,10 @@ export class Backend {
   async #acquire(semaphore, request) {
     const lease = await this.#client.acquire(semaphore, {...request, perUser: true})
     if (lease.slots.some(slot => slot >= (request.limit ?? Infinity)) && !lease.overLimit) {
-      this.warnOnce("raised", `has concurrency ${this.#settings.concurrency}, but a template or a declaration ` +
-        "overrides it with a higher limit; see `permitd template ls`")
+      this.warnOnce("raised", `has concurrency ${this.#settings.concurrency}, but a template, a declaration ` +
+        "or another process gives its users a higher limit; see `permitd template ls`")
     }
     return lease
-  }
-
-  /** @param {number} existingLimit */
-  #warnOfMismatch(existingLimit) {
-    const {concurrency, rate} = this.#settings
-    const rateFlag = rate ? ` --rate ${shellQuote(rate)}` : ""
-    this.warnOnce("mismatch", `has concurrency ${concurrency}, but known users keep ${existingLimit}; ` +
-      `to change all, run \`permitd template put ${shellQuote(this.#name + "/*")} ${concurrency}${rateFlag}\``)
   }
 
   /**
@@ -244,9 +237,11 @@ export class Backend {
     const callAPI = (path, body) =>
       Reflect.get(this.#client, Symbol.for("permitd.callAPI"))(path, body, this.#settings.unavailableAfter)
     const {declared, definition, status} = await callAPI(path)
-    if (!declared && !status.template || status.named?.rate) throw new Error("another caller's rate is in force")
     const budgets = [definition.budgets ?? {}, ...Object.values(definition.share_budgets ?? {})].flatMap(Object.entries)
     const rates = budgets.filter(([name, budget]) => budget?.rate && (budget.counts ?? name) === "requests")
+    if (status.named?.rate || rates.length > 0 && !declared && !status.template) {
+      throw new Error("another caller's rate is in force, or the server is too old")
+    }
     for (const budget of new Set(rates.map(([name]) => name))) await callAPI(`${path}/refill`, {budget})
   }
 
@@ -262,9 +257,6 @@ export class Backend {
 
 /** @type {(status: number) => Refused} */
 const retryLater = status => new Refused(status, headersOf({}, 0))
-
-/** @type {(word: string) => string} quotes a word for POSIX shells and fish, which needs backslashes outside the quotes */
-const shellQuote = word => `'${word.replace(/['\\]/g, "'\\$&'")}'`
 
 /** @type {(key: string, value: any) => unknown} With this replacer, JSON does not depend on the order of fields. */
 function withSortedFields(key, value) {

@@ -8,8 +8,8 @@
 
 /** @typedef {Record<string, number>} Amounts */
 
-/** @type {(budget: string) => string} The rates of a list are requests, requests2 and so on, and count one cost. */
-export const costNameOf = budget => budget.replace(/^requests\d+$/, "requests")
+/** @type {(budget: string, budgets: Record<string, Balance>) => string} It names the cost that a budget counts. */
+export const costNameOf = (budget, budgets) => budgets[budget]?.counts ?? budget
 
 /** @type {(cost: Amounts | undefined, name: string) => number} A budget that a request does not name costs 1. */
 export const amountIn = (cost, name) => cost?.[name] ?? 1
@@ -41,7 +41,7 @@ export class Hold {
    */
   owe(name, amount) {
     const owed = (this.#owed[name] ?? 0) + amount
-    this.lease?.settle({[name]: Math.max(0, (this.#paid[name] ?? 0) + owed)})
+    this.lease?.settle({[name]: Math.min(Math.max(0, (this.#paid[name] ?? 0) + owed), Number.MAX_SAFE_INTEGER)})
     this.#owed[name] = owed
   }
 
@@ -52,7 +52,7 @@ export class Hold {
    */
   budgetsAfter(budgets, cost) {
     return Object.fromEntries(Object.entries(budgets).map(([budget, balance]) => {
-      const name = costNameOf(budget)
+      const name = costNameOf(budget, budgets)
       return [budget, {...balance, remaining: balance.remaining - (this.#owed[name] ?? 0) - (cost[name] ?? 0)}]
     }))
   }

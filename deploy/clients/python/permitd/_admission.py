@@ -34,6 +34,12 @@ def amount_of(name: str, number: Any) -> int:
     return min(operator.index(number), AMOUNT_MAX)
 
 
+def exceeds_a_balance(cost: Mapping[str, int], peeked: Mapping[str, Any]) -> bool:
+    """Whether the server would refuse a cost. peeked is a message with the current balances."""
+    budgets = enforced_budgets(peeked)
+    return any(cost.get(budget.get("counts", name), 1) > budget["remaining"] for name, budget in budgets.items())
+
+
 def ignore_settlement(used: int) -> None:
     """Settles an admission that has paid nothing, as in an outage."""
 
@@ -67,6 +73,8 @@ class Permit(Generic[LeaseT]):
         self.is_granted = False
         # lease stays None if the request has passed in an outage.
         self.lease: LeaseT | None = None
+        # _paid is what the server has charged for the lease, by the name of the cost.
+        self._paid: dict[str, int] = {}
         # _costs has the cost of each call of admit, and _estimates the indexes of those that await settle.
         self._costs: list[dict[str, int]] = []
         self._estimates: set[int] = set()
@@ -78,24 +86,25 @@ class Permit(Generic[LeaseT]):
     def admit_first(self, lease: LeaseT, headers: dict[str, str], *, is_estimate: bool) -> Admission[LeaseT]:
         """Returns the admission of the call that was granted the lease."""
         self.lease = lease
-        return self._add(dict(lease.cost), headers, is_estimate)
+        budgets = lease._asked.grant.get("budgets") or {}
+        charged = {budgets.get(name, {}).get("counts", name): amount for name, amount in lease.cost.items()}
+        self._paid = lease._asked.message.get("cost", {}) | charged  # A policy may have changed the cost.
+        return self._add(dict(self._paid), headers, is_estimate)
 
     def admit_again(self, peeked: dict[str, Any], cost: Mapping[str, int], *, is_estimate: bool) -> Admission[LeaseT]:
         """Charges a further call to the lease, or raises Refused. peeked is a message with the current balances."""
         assert self.lease
-        cost = {name: amount_of("cost", cost.get(name, 1)) for name in self.lease.cost}
+        cost = {name: amount_of("cost", cost.get(name, 1)) for name in {*self._paid, *cost}}
         budgets = enforced_budgets(peeked)
         before, after, waits_ms = {}, {}, []
         for name, budget in budgets.items():
-            counted = name if name in cost else REQUESTS  # The further rates of a list count requests too.
+            counted = budget.get("counts", name)
             price = cost.get(counted, 0)
-            if price > budget["remaining"] and not budget.get("refill_ms"):  # Not even the full budget is enough.
-                raise Refused(422)
-            unpaid = max(0, self._total(counted) - self.lease.cost.get(counted, 0))
+            unpaid = max(0, self._total(counted) - self._paid.get(counted, 0))
             left = budget["remaining"] - unpaid
             before[name] = budget | {"remaining": left}
             after[name] = budget | {"remaining": left - price}
-            if price > left:
+            if price > max(0, left):
                 waits_ms.append((price - left) * budget["window_ms"] // budget["quota"])
         if waits_ms:
             raise Refused(429, response_headers({"budgets": before}, retry_after_ms=max(waits_ms)))

@@ -10,14 +10,13 @@ full collection closer. So the path of a limiter with only a rate makes no closu
 
 import asyncio
 import math
-import shlex
 import sys
 from collections.abc import Awaitable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, TypedDict, TypeVar, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from ._admission import REQUESTS, Admission, LeaseT, Permit, amount_of, ignore_settlement
+from ._admission import REQUESTS, Admission, LeaseT, Permit, amount_of, exceeds_a_balance, ignore_settlement
 from ._channel import Channel, closed_error
 from ._client import AsyncClient, Client
 from ._clock import Duration, now, seconds
@@ -121,13 +120,20 @@ def _is_number(cost: object) -> bool:
     return cost is not None and not isinstance(cost, Mapping)
 
 
-def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"]) -> Asked:
-    """Prepares a peek or a refill with the rate and the attributes of a call."""
+def _consume_like(model: Asked, semaphore: str) -> Asked:
+    """Prepares a consume that does not wait, with the options of a call."""
     asked = ask_like(model, semaphore, wait=0)
     asked.type = "consume"
     asked.call = ""
-    for name in "cost", "key", "per_user":
+    for name in "key", "per_user":
         asked.message.pop(name, None)
+    return asked
+
+
+def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"]) -> Asked:
+    """Prepares a peek or a refill with the rate and the attributes of a call."""
+    asked = _consume_like(model, semaphore)
+    asked.message.pop("cost", None)
     asked.message[flag] = True
     return asked
 
@@ -290,11 +296,22 @@ class _BaseLimiter(Generic[LeaseT]):
         except Problem as problem:
             if problem.kind != "upgrade_required":  # For a server without peek, the balances of the grant must do.
                 raise
+        cost = asked.message.get("cost") or {}
         try:
-            return held.admit_again(answer, asked.message.get("cost") or {}, is_estimate=is_estimate)
+            return held.admit_again(answer, cost, is_estimate=is_estimate)
         except Refused as refused:
+            if exceeds_a_balance(cost, answer):
+                await self._check_burst(channel, asked, response)
             response.refuse(refused)
             raise
+
+    async def _check_burst(self, channel: Channel, asked: Asked, response: Response) -> None:
+        """Raises Refused for a cost above the burst, which only the server knows. The cost must exceed a balance."""
+        try:
+            await self._ask_server(channel, _consume_like(asked, asked.semaphore), response)
+        except Refused as refused:
+            if refused.status == 422:
+                raise
 
     async def _balances(self, asked: Asked, response: Response) -> dict[str, Balance]:
         peeked = await self._ask_server(self._client._channel(asyncio.get_running_loop()), asked, response)
@@ -402,7 +419,7 @@ class _BaseLimiter(Generic[LeaseT]):
             if self._fail_open:  # Otherwise an outage would double the user's concurrency.
                 self._count_as_running(granted.semaphore, response, limit=math.inf)
             if max(lease.slots, default=0) >= granted.message["limit"] and not lease.over_limit:
-                overridden = "but a template or a declaration overrides it with a higher limit"
+                overridden = "but a template, a declaration or another process gives its users a higher limit"
                 self._warn_once("raised", f"has concurrency={self._concurrency}, {overridden}")
         elif not granted.grant.get("budgets"):
             self._warn_once("no limit", NO_BUDGET)
@@ -454,11 +471,8 @@ class _BaseLimiter(Generic[LeaseT]):
         return True
 
     def _warn_of_old_concurrency(self, existing: int) -> None:
-        command = ["permitd", "template", "put", f"{self._name}/*", str(self._concurrency)]
-        if "rate" in self._options:  # Without it, all users would fill the room for names whose requests name a rate.
-            command += ["--rate", self._options["rate"]]
         fact = f"has concurrency={self._concurrency}, but known users keep {existing}"
-        self._warn_once("mismatch", f"{fact}; this template changes all users: `{shlex.join(command)}`")
+        self._warn_once("mismatch", f"{fact}, because of an older server or another token")
 
     def _warn_once(self, kind: str, text: str) -> None:
         if kind not in self._state.warned:

@@ -25,13 +25,22 @@ def refill_operators_rate(servers: Servers, semaphore: str, timeout: float) -> N
         if problem.kind == "unknown_semaphore":  # The user has not called lately, so the rate is full.
             return
         raise
-    budgets = found["definition"].get("budgets") or {}
-    rates = [name for name, budget in budgets.items() if budget.get("rate") and budget.get("counts", name) == REQUESTS]
+    rates = _rates_of_requests(found["definition"])
     is_operators = found["declared"] or "template" in found["status"]
     if found["status"].get("named", {}).get("rate") or (rates and not is_operators):
-        raise Problem("limit_mismatch", "another caller's rate is in force; pass reset the same rate as admit", 409)
+        raise Problem("limit_mismatch", "another caller's rate is in force, or the server is too old", 409)
     for name in rates:
         _call(servers, f"{path}/refill", {"budget": name}, deadline)
+
+
+def _rates_of_requests(definition: dict[str, Any]) -> set[str]:
+    """Returns the names of the rates that count requests, also of those that each tenant has."""
+    return {
+        name
+        for budgets in [definition.get("budgets"), *definition.get("share_budgets", {}).values()]
+        for name, budget in (budgets or {}).items()
+        if budget.get("rate") and budget.get("counts", name) == REQUESTS
+    }
 
 
 def _call(servers: Servers, path: str, body: dict[str, str] | None, deadline: float) -> Any:
