@@ -2,7 +2,7 @@
 // Each shows every field that it writes, and fills those that were not typed from the chosen semaphore. Each reads the
 // present state first, and saves only if that has not changed since.
 import {useEffect, useState} from "preact/hooks"
-import {readTemplates, save, seenIn} from "./conflicts.js"
+import {conflict, readTemplates, save, seenIn} from "./conflicts.js"
 import {Configuration, short} from "./decisions.js"
 import {api, at} from "./live.js"
 import {createThen, Detaches} from "./operate.js"
@@ -163,11 +163,23 @@ const offerFirstSemaphore = form => ({
 })
 
 /** @type {(form: Form, fields: Record<string, string>) => Promise<any>} */
-function saveBinding({chosen, role, policy}, {version = "", config, on_fault, timeout, isolation, step}) {
+async function saveBinding({chosen, role, policy, editing}, {version = "", config, on_fault, timeout, isolation, step}) {
   const target = /** @type {Target} */ (chosen)
+  const followsAlready = editing && !stepFor(target.definition[role], policy.name)?.version
+  if (!version && !followsAlready) await checkActiveVersion(policy)
   const binding = {name: policy.name, version, config, on_fault, timeout: timeout || null, isolation}
   const defaultStep = isList(target.definition[role]) ? "same" : undefined
   return save(target, "PATCH", {[role]: {...binding, step: step || defaultStep}})
+}
+
+/**
+ * Fails if another version has become active, because a binding without a pin would run a version that nobody chose.
+ * @param {Policy} shownPolicy
+ */
+async function checkActiveVersion(shownPolicy) {
+  const present = await readPolicy(shownPolicy)
+  if (present.versions[0].sha256 === shownPolicy.versions[0].sha256) return
+  throw conflict(seenIn("policies", shownPolicy), seenIn("policies", present))
 }
 
 /**

@@ -77,7 +77,7 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ seen) => 
     body: () => html`
       ${seen.definition.paused && [
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
-        warning(`${waiters}, unless another template matches.`),
+        warning(`${waiters}, unless another template matches. So do new requests for a name that still has holders.`),
       ]}
       <p>Nobody loses a lease. Requests for new names will need a limit, unless another template matches.</p>`,
     verb: "Delete the template",

@@ -293,6 +293,32 @@ func TestNoChangeOfAPolicyOrABindingUndoesAColleaguesWork(t *testing.T) {
 	v.waitForText("silver " + version[:8] + " is stored, but not active")
 }
 
+// A binding that follows the active version would run the colleague's version, and not the one that the dialog names.
+func TestABindingIsRefusedIfAColleagueHasActivatedAnotherVersion(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	versions := s.uploadVersions(2, 3)
+	shown, other := versions[0], versions[1]
+	activate := func(version string) { s.mustRequest("PUT", "policies/gold", fmt.Sprintf(`{"sha256":%q}`, version)) }
+	activate(shown)
+	s.mustRequest("PUT", "semaphores/db", "limit=1000")
+	v := openTab(t, s.url+"/#/policies/gold")
+	v.waitForText("active, uploaded")
+
+	v.openDialog("Bind…")
+	v.chooseTarget("db")
+	v.fillField("timeout", "500ms")
+	activate(other)
+	v.click("Bind the version")
+	v.waitForElementTexts(".refusal li", "active version: "+shown[:8]+" → "+other[:8])
+	s.assertDecisions(map[string]string{"db": "1"})
+
+	// A pin names its version, so the activation does not matter.
+	v.fillField("version", shown)
+	v.submitDialog("Bind the version")
+	s.assertDecisions(map[string]string{"db": "2"})
+}
+
 func TestARollbackPreselectsTheVersionThatWasActiveBefore(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
