@@ -544,6 +544,19 @@ func TestAnUnknownNameLeadsToItsLikelySpellingFirst(t *testing.T) {
 	}
 }
 
+// The name keeps the pause of its deleted template for as long as it has a holder, so --limit cannot create it.
+func TestARequestWithALimitIsNotAdvisedToNameALimit(t *testing.T) {
+	t.Parallel()
+	url := serveInMemory(t)
+	mustRunAll(t, url, "template put d/* 1", "acquire d/shop --ttl 1h", "pause d/* --all", "template rm d/* --yes")
+
+	r := runLine(t, url, "acquire d/shop --limit 2")
+
+	expectEqual(t, "the error", r.stderr, "permitd: unknown_semaphore: the template of d/shop was deleted while it was "+
+		"paused or disabled; try again when its holders have finished, or declare it and resume it\n")
+	mustRunAll(t, url, "create d/shop 2", "resume d/shop", "acquire d/shop --limit 2 --wait 0")
+}
+
 func TestAnUnknownNameRevealsNoNameThatTheTokenMayNotRead(t *testing.T) {
 	t.Setenv("PERMITD_URL", serveWithTokens(t))
 	mustEnter(t, "create ci/build 1", "create ci-build 1")

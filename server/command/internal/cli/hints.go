@@ -135,7 +135,8 @@ func ExplainUnknownName(ctx context.Context, cmd *cobra.Command, c *client.Clien
 	if p.Kind == client.KindWeightExceedsLimit && request.Limit > 0 {
 		adviseHigherLimit(ctx, c, p)
 	}
-	if p.Kind != client.KindUnknownSemaphore {
+	// A request with a limit or a rate would create its name, so only the server knows why it is refused.
+	if p.Kind != client.KindUnknownSemaphore || request.Limit > 0 || request.Rate != "" {
 		return
 	}
 	p.Detail = "there is no semaphore " + p.Semaphore
