@@ -14,6 +14,13 @@ const headerIntegerMax = 999_999_999_999_999
 
 const trialKey = Symbol.for("permitd.trial")
 
+/** @type {Record<number, string>} Frameworks show these messages to the caller, and in their logs. */
+const reasons = {
+  422: "the request costs more than its limit allows",
+  429: "too many requests",
+  503: "the limit cannot be checked now",
+}
+
 /** @implements {api.Refused} */
 export class Refused extends Error {
   /**
@@ -22,7 +29,7 @@ export class Refused extends Error {
    * @param {ErrorOptions} [options]
    */
   constructor(status, headers = {}, options) {
-    super(status === 429 ? "too many requests" : "the request is refused", options)
+    super(reasons[status] ?? "the request is refused", options)
     this.name = "Refused"
     this.status = status
     this.statusCode = status

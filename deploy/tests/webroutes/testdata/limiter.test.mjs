@@ -38,6 +38,13 @@ test("the constructor refuses what would not limit as expected", t => {
   assert.throws(() => new Limiter(permits, "x".repeat(183), hourly), /at most 182 bytes/)
 })
 
+test("a refusal says why, because error handlers show its message", async t => {
+  const limiter = new Limiter(newClient(t), "reasons", hourly)
+  await assert.rejects(limiter.admit("anna", {cost: 2}), {status: 422, message: /costs more than its limit allows/})
+  await limiter.admit("anna")
+  await assert.rejects(limiter.admit("anna"), {status: 429, message: "too many requests"})
+})
+
 test("limiters with one name need the same options, in any order", t => {
   const permits = newClient(t)
   new Limiter(permits, "same", {rate: "5/m", wait: "1s", attributes: {a: "1", b: "2"}})
