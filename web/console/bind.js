@@ -163,7 +163,8 @@ const offerFirstSemaphore = form => ({
 })
 
 /** @type {(form: Form, fields: Record<string, string>) => Promise<any>} */
-async function saveBinding({chosen, role, policy, editing}, {version = "", config, on_fault, timeout, isolation, step}) {
+async function saveBinding({chosen, role, policy, editing}, fields) {
+  const {version = "", config, on_fault, timeout, isolation, step} = fields
   const target = /** @type {Target} */ (chosen)
   const followsAlready = editing && !stepFor(target.definition[role], policy.name)?.version
   if (!version && !followsAlready) await checkActiveVersion(policy)
