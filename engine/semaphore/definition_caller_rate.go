@@ -220,10 +220,14 @@ func (sem *semaphore) declarationAdvice(names []string, cost map[string]int64) s
 		strings.Join(args, " "))
 }
 
+// zeroUnits shortens a duration such as 1h0m0s to 1h.
+var zeroUnits = strings.NewReplacer("h0m0s", "h", "m0s", "m")
+
 // rateText writes a rate as requests and flags take it.
 func rateText(b Budget) string {
+	period := zeroUnits.Replace(b.Per.String())
 	if b.Capacity() == b.Amount {
-		return fmt.Sprintf("%d/%v", b.Amount, b.Per)
+		return fmt.Sprintf("%d/%s", b.Amount, period)
 	}
-	return fmt.Sprintf("%d/%v,burst=%d", b.Amount, b.Per, b.Burst)
+	return fmt.Sprintf("%d/%s,burst=%d", b.Amount, period, b.Burst)
 }

@@ -120,8 +120,8 @@ func (s *State) waysToEnd(l *Lease) string {
 	if l.End != Never {
 		expiry = fmt.Sprintf("expires in %v unless it is renewed", max(time.Second, (l.End-s.now).Round(time.Second)))
 	}
-	return fmt.Sprintf("its lease %s %s; a break also ends this call and blocks its key for a minute, "+
-		"but `permitd break` frees its permits if its machine is known to be dead", l.ID, expiry)
+	return fmt.Sprintf("its lease %s %s; if its machine is known to be dead, `permitd break` frees its permits, "+
+		"but also ends this call and blocks the key for a minute", l.ID, expiry)
 }
 
 // raiseFence gives a lease that another job has taken over the next fence, since the former job may still be working.

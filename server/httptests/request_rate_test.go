@@ -118,8 +118,8 @@ func TestOnlyTheCreatorAddsOrChangesARate(t *testing.T) {
 		assert.Contains(t, s.operate(409, "POST", db+"/consume", "rate=1/h"), `"limit_mismatch"`, "db has no rate")
 		s.consume(200, "rate=10/h")
 		assert.Contains(t, s.operate(409, "POST", db+"/consume", "rate=1/h"),
-			`"limit_mismatch"`, `"field":"rate"`, "db has the rate 10/1h0m0s,")
-		s.operate(200, "POST", db+"/consume", "rate=10/1h0m0s,burst=10")
+			`"limit_mismatch"`, `"field":"rate"`, "db has the rate 10/1h,")
+		s.operate(200, "POST", db+"/consume", "rate=10/1h,burst=10")
 		s.expectDB(`"rate":"10/1h"`, balanceOf(8))
 	})
 }
@@ -271,7 +271,7 @@ func TestARateIsAddedUnlessADeclaredRateCountsRequests(t *testing.T) {
 func TestOnlyACostThatCanBeABudgetGetsADeclaration(t *testing.T) {
 	onRateServer(t, func(t *testing.T, s rateServer) {
 		assert.Contains(t, s.consume(400, "rate=9/h,burst=5&limit=2&cost.in=5&cost.out=6"),
-			"--rate 9/1h0m0s,burst=5 --limit 2 --budget in=9/1h0m0s,burst=5 --budget out=5000/1h0m0s`")
+			"--rate 9/1h,burst=5 --limit 2 --budget in=9/1h,burst=5 --budget out=5000/1h`")
 		got := s.consume(200, `{"rate":"9/h","cost":{"requests":1,"a; b":5}}`)
 		assert.Contains(t, got, "is ignored")
 		assert.Lacks(t, got, "permitd template")

@@ -341,11 +341,11 @@ const cases = {
     const lease = await permits.acquire("gpu", {limit: 100})
     await permits.consume("gpu", null)
     for (const [message, mistake] of [
-      [/options of consume must be an object with.*cost/, () => permits.consume("gpu", 50)],
+      [/options of consume must be an object, such as {cost: {requests: 50}}$/, () => permits.consume("gpu", 50)],
       [/options of consume must be an object/, () => permits.consume("gpu", new Map([["wait", 5]]))],
       [/consume takes no function/, () => permits.consume("gpu", {}, work)],
-      [/options of acquire must be an object with permits/, () => permits.acquire("gpu", 2)],
-      [/options of acquire must be an object/, () => permits.acquire("gpu", work)],
+      [/options of acquire must be an object, such as {permits: 2}$/, () => permits.acquire("gpu", 2)],
+      [/options of acquire must be an object with permits/, () => permits.acquire("gpu", work)],
       [/options of acquire must be an object/, () => permits.acquire("gpu", new AbortController().signal)],
       [/options of acquire must be an object/, () => permits.holding("gpu", 2, work)],
       [/acquire takes no function/, () => permits.acquire("gpu", {}, work)],

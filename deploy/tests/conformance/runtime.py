@@ -924,6 +924,14 @@ async def test_a_blocking_call_takes_over_the_key_of_a_finished_task_only() -> N
             await asyncio.create_task(cell(0))
 
 
+async def test_async_with_on_a_blocking_lease_names_the_other_client_and_keeps_no_permit() -> None:
+    with check.assertRaisesRegex(TypeError, "use AsyncClient"):
+        async with permits.acquire("gpu", limit=1, key="job"):  # type: ignore[attr-defined]
+            check.fail("the block has run")
+    async with async_permits.acquire("gpu", limit=1, key="job"):
+        pass
+
+
 async def test_a_block_that_fails_or_is_cancelled_frees_its_key() -> None:
     job = {"limit": 1, "key": "job", "wait": 0}
     with check.assertRaises(ValueError), permits.acquire("gpu", **job):

@@ -98,8 +98,7 @@ func TestARunThatWaitsForItsKeySaysFirstWhatABreakDoesToIt(t *testing.T) {
 	first, _, _ := startKeyedRun(t, url, "echo $$; cat")
 	codes := make(chan int, 1)
 	stderr := startRivalRun(t, url, codes, "--", "true")
-	testenv.AwaitText(t, "a break also ends this call and blocks its key for a minute, but `permitd break`",
-		stderr.String)
+	testenv.AwaitText(t, "`permitd break` frees its permits, but also ends this call", stderr.String)
 
 	mustRun(t, "break", "migrate", firstLeaseID(t, url, "migrate"), "--yes", "--url", url)
 
@@ -153,7 +152,7 @@ func TestARetryWithTheKeyOfAFailedRunIsToldWhatToDo(t *testing.T) {
 	if code != cli.ExitLost {
 		t.Errorf("got exit code %d, want %d", code, cli.ExitLost)
 	}
-	const cause = "permitd: lease_released: the lease was released; acquire a new lease"
+	const cause = "permitd: lease_released: the lease was released; if you repeat a key, its job has run"
 	const advice = `The key "v42" was used within the last minute, so the command was not run: ` +
 		"wait a minute, or pass another --key\n"
 	if got := stderr.String(); !strings.HasPrefix(got, cause) || !strings.HasSuffix(got, advice) {

@@ -98,8 +98,9 @@ func TestConsumeAdvisesACostForAMisplacedAmount(t *testing.T) {
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "create sms --rate 100/h")
 	for command, want := range map[string]string{
-		"consume sms 500": "sms --cost BUDGET=500",
-		"consume sms sms": "sms is named twice, but pays once",
+		"consume sms 500":              "sms --cost BUDGET=500",
+		"consume sms 500 --rate 100/h": "sms --cost requests=500",
+		"consume sms sms":              "sms is named twice, but pays once",
 	} {
 		if r := runLine(t, url, command); !strings.Contains(r.stderr, want) {
 			t.Errorf("%s: got %+v, want the advice %q", command, r, want)

@@ -183,7 +183,6 @@ var adviceByKind = map[string]string{
 	"superseded":             "requests that should all be served need different keys and supersede groups",
 	"key_in_use":             "jobs that should all run need different keys, or none",
 	"lease_moved":            "use that connection, or attach the lease again",
-	"lease_released":         "acquire a new lease, with a new key if this one had a key, and without its place",
 	"lease_broken":           "stop the work, and acquire a new lease, without the key and the place of this one",
 	"lease_expired":          "ask for a longer ttl next time",
 	"rev_mismatch":           "a request without If-Match and If-None-Match has no such condition",
@@ -195,6 +194,10 @@ var adviceByKind = map[string]string{
 	"policy_unavailable":     "retry, and see `permitd policy ls` if it persists",
 	KindQuorumUnavailable:    "`permitd nodes` shows which nodes to bring back",
 	KindNoLeader:             "`permitd nodes` shows when there is a leader again",
+
+	// The second worker of a job that was delivered twice gets this error, and must not simply take a new key.
+	"lease_released": "if you repeat a key, its job has run; for new work, acquire a new lease, " +
+		"with a new key if this one had a key, and without its place",
 }
 
 // adviceByField says what to do when the engine refuses the value of a field. The errors of other fields need no

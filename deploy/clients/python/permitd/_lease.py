@@ -4,6 +4,7 @@ import asyncio
 import operator
 import sys
 from types import TracebackType
+from typing import TYPE_CHECKING
 
 from ._blocks import Block
 from ._channel import Channel
@@ -219,3 +220,14 @@ class Lease(_Held):
             self._abandon()
             if error is None or not isinstance(failure, LostError | TimeoutError):
                 raise
+
+    if not TYPE_CHECKING:  # A type checker must still report `async with`.
+
+        async def __aenter__(self, *_: object) -> None:
+            """Gives the permits back, because nobody would release them after Python's own TypeError."""
+            if self._block.claim():
+                self.mark_unfinished()
+                self._abandon()
+            raise TypeError("a lease of the blocking Client does not work with `async with`; in async code, use AsyncClient")
+
+        __aexit__ = __aenter__  # Python calls __aenter__ only if both exist.

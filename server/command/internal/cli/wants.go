@@ -59,8 +59,12 @@ func checkWant(cmd *cobra.Command, args []string, i int) error {
 	case losesPermits && !consumes:
 		return namedTwice(args, name)
 	case isAmount && consumes:
-		return fmt.Errorf("an amount needs --cost: did you mean %s --cost BUDGET=%s?%s",
-			shellword.Quote(previous), arg, literal)
+		budget := "BUDGET"
+		if cmd.Flags().Changed("rate") {
+			budget = "requests"
+		}
+		return fmt.Errorf("an amount needs --cost: did you mean %s --cost %s=%s?%s",
+			shellword.Quote(previous), budget, arg, literal)
 	case isAmount:
 		return fmt.Errorf("permits follow their name after =: did you mean %s=%s?%s",
 			shellword.Quote(previous), arg, literal)
