@@ -6,6 +6,8 @@ import (
 	"time"
 )
 
+// This file counts what a policy decides, how long it takes and how often it fails, for the server's metrics.
+
 // Metrics counts the calls of all versions of a policy since this process started.
 type Metrics struct {
 	// Calls counts the calls for each Answer.Decision.
@@ -56,7 +58,7 @@ func newMeter() *meter {
 	}
 }
 
-// count counts an answer.
+// count adds one call of the policy, whose answer was a.
 func (m *meter) count(a *Answer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -67,7 +69,7 @@ func (m *meter) count(a *Answer) {
 	}
 }
 
-// countDifference counts a difference of a shadow.
+// countDifference adds one request that the policy, as a shadow, would have treated otherwise. See Difference.Kind.
 func (m *meter) countDifference(kind string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

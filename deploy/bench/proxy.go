@@ -19,10 +19,15 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file measures `permitd proxy`: the latency that it adds to a call of a model API, its memory during a long
+// response, and its throughput with --forward-auth.
+
 const (
+	// streamSize and replySize are the bytes of the response that proxyMemory gets, with jsonFlags and with llmFlags.
 	streamSize = 1 << 30
 	replySize  = 100e6
-	chatCall   = `{"model":"m","messages":[{"role":"user","content":"Hello"}],"max_tokens":100}`
+	// chatCall is the body of a request to the model API.
+	chatCall = `{"model":"m","messages":[{"role":"user","content":"Hello"}],"max_tokens":100}`
 )
 
 // These flags are the two ways in which `permitd proxy` finds the tokens that a model call used: by a path into the
@@ -32,9 +37,11 @@ var (
 	llmFlags  = []string{"--cost", "tokens=llm", "--used", "tokens=llm"}
 )
 
-// startBackends starts a fake model API and a permitd on three nodes, and returns the arguments of a proxy for them.
+// startBackends starts a fake model API and a permitd on three nodes. It returns the API's URL, a client of permitd,
+// and the arguments of a proxy for the two.
+//
 // For the query size=N, the API answers with an embedding of about N bytes, and then reports a usage of N tokens.
-func (b *bench) startBackends(redisArgs ...string) (service string, c *client.Client, args []string) {
+func (b *bench) startBackends(redisArgs ...string) (apiURL string, c *client.Client, args []string) {
 	chunk := []byte(strings.Repeat("-0.012345678901,", 4096))
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.Atoi(r.URL.Query().Get("size"))
@@ -64,15 +71,15 @@ func (b *bench) chat(url string) io.ReadCloser {
 }
 
 // proxyLatency measures the latency that the proxy adds to a lone request, with jsonFlags and with llmFlags. It
-// compares both with the latency that the last release's proxy adds with jsonFlags.
+// compares both with the latency that the proxy of permitd's last released version adds with jsonFlags.
 func (b *bench) proxyLatency(redisArgs ...string) {
-	service, _, args := b.startBackends(redisArgs...)
-	program, err := baseline.Program()
+	apiURL, _, args := b.startBackends(redisArgs...)
+	oldProgram, err := baseline.Program()
 	b.check(err)
 	const direct, oldProxy, jsonProxy, llmProxy = 0, 1, 2, 3
 	urls := []string{
-		direct:    service,
-		oldProxy:  b.launch(&process{program: program}, "proxy", slices.Concat(args, jsonFlags)).url,
+		direct:    apiURL,
+		oldProxy:  b.launch(&process{program: oldProgram}, "proxy", slices.Concat(args, jsonFlags)).url,
 		jsonProxy: b.run("proxy", slices.Concat(args, jsonFlags)...).url,
 		llmProxy:  b.run("proxy", slices.Concat(args, llmFlags)...).url,
 	}
@@ -120,7 +127,7 @@ func (b *bench) forwardAuthBesideREST() {
 			b.Fatalf("bench: %s: %s %v", url, response.Status, response.Header)
 		}
 	}
-	asked, direct := b.ratesByTurns(func(name string) {
+	viaProxy, direct := b.ratesByTurns(func(name string) {
 		call(http.MethodGet, "http://"+listen, http.Header{
 			"X-Forwarded-Method": {"GET"},
 			"X-Forwarded-Uri":    {"/orders"},
@@ -130,7 +137,7 @@ func (b *bench) forwardAuthBesideREST() {
 	}, func(name string) {
 		call(http.MethodPost, server.url+"/v1/semaphores/"+name+"/consume", http.Header{})
 	}, strconv.Itoa)
-	b.report(asked/direct, "x consume over REST")
+	b.report(viaProxy/direct, "x consume over REST")
 }
 
 // proxyMemory watches the proxy's memory while a long response passes, at whose end it must find the cost.

@@ -11,6 +11,8 @@ import (
 
 // A request may name several rates, such as 10/s and 1000/day. Each becomes a budget that counts the cost "requests",
 // so a grant is charged to all of them or to none. A list of rates is always sorted by period, and has each period once.
+// Acquire.Rate is the first of the list, and Acquire.LongerRates has the rest. This file checks such a list, and
+// converts it to budgets and back.
 
 // rateBudget is the name of the budget that Acquire.Rate defines, and of the cost that all rates of requests count.
 const rateBudget = "requests"
@@ -47,6 +49,7 @@ func (a *Acquire) rateCount() int {
 	return 1 + len(a.LongerRates)
 }
 
+// rateAt returns the rate with the index i, which must be below rateCount.
 func (a *Acquire) rateAt(i int) *Budget {
 	if i == 0 {
 		return a.Rate
@@ -81,7 +84,8 @@ func rateBudgetName(i int) string {
 	return rateBudget + strconv.Itoa(i+1)
 }
 
-// budgetsOfRates returns a budget for each rate. It skips the names of the budgets of d.
+// budgetsOfRates returns a budget for each rate, by name. Each gets the next name of rateBudgetName that no budget of
+// d has.
 func budgetsOfRates(rates []Budget, d *Definition) map[string]Budget {
 	taken := map[string]bool{}
 	for name := range d.AllBudgets {
@@ -89,7 +93,8 @@ func budgetsOfRates(rates []Budget, d *Definition) map[string]Budget {
 	}
 	budgets := make(map[string]Budget, len(rates))
 	for i := 0; len(budgets) < len(rates); i++ {
-		b := rates[len(budgets)]
+		b := rates[len(budgets)] // This is the first rate that has no name yet.
+		// A budget counts the cost of its own name by default, which is right only for the first name.
 		if i > 0 {
 			b.Counts = rateBudget
 		}
@@ -100,7 +105,8 @@ func budgetsOfRates(rates []Budget, d *Definition) map[string]Budget {
 	return budgets
 }
 
-// withRates returns d, which must have nothing that a request cannot name, with its defaults and with only these rates.
+// withRates returns d with these rates as its only budgets, and with its defaults filled in. d may have only what a
+// request can name; see CallersCanName.
 func withRates(d Definition, rates []Budget) Definition {
 	d.Limits = nil
 	if len(rates) > 0 {
@@ -119,27 +125,30 @@ func RatesOf(d *Definition) (rates []Budget) {
 	return rates
 }
 
-// inheritedBuckets returns the bucket of old from which each of the budgets continues, by name. A period that stays
-// keeps its bucket. A new period takes over the bucket of one that goes, so changing a period hands out no tokens.
+// inheritedBuckets says what becomes of the tokens when a list of rates changes. A bucket has the tokens that are left
+// of one rate. The result maps the name of each new budget to the bucket of old with which it continues.
+//
+// Say 10/s and 1000/day become 20/s and 100/h. The period of a second stays, and keeps its bucket. The new period of an
+// hour takes over the bucket of the day, so changing a period hands out no tokens.
 func inheritedBuckets(old *budget.Balance, budgets map[string]Budget) map[string]budget.Bucket {
 	inherited := map[string]budget.Bucket{}
-	var newNames []string
+	var unmatchedNames []string
 	for name := range budgets {
-		newNames = append(newNames, name)
+		unmatchedNames = append(unmatchedNames, name)
 	}
-	slices.Sort(newNames)
+	slices.Sort(unmatchedNames)
 	var dropped []budget.Bucket
 	for b := range old.Buckets {
-		i := slices.IndexFunc(newNames, func(name string) bool { return budgets[name].Per == b.Per() })
+		i := slices.IndexFunc(unmatchedNames, func(name string) bool { return budgets[name].Per == b.Per() })
 		if i < 0 {
 			dropped = append(dropped, b)
 			continue
 		}
-		inherited[newNames[i]] = b
-		newNames = slices.Delete(newNames, i, i+1)
+		inherited[unmatchedNames[i]] = b
+		unmatchedNames = slices.Delete(unmatchedNames, i, i+1)
 	}
-	for i := range min(len(dropped), len(newNames)) {
-		inherited[newNames[i]] = dropped[i]
+	for i := range min(len(dropped), len(unmatchedNames)) {
+		inherited[unmatchedNames[i]] = dropped[i]
 	}
 	return inherited
 }

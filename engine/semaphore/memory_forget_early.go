@@ -6,18 +6,21 @@ import (
 	"time"
 )
 
-// A shop that has a lock for each order leaves many idle names behind, each for an hour (UnusedKept). When a request
-// would be refused for lack of room, the longest idle name of the same user is forgotten early instead. Say at most 3
-// semaphores may be created, and anna has used a, b and c in this order. Her request for d forgets a. A request of bob
-// never does, since he could then create a with another limit.
+// A shop that has a lock for each order leaves many idle semaphores (names) behind, each for an hour (UnusedKept). When
+// a request would be refused for lack of room, the longest idle name of the same user is forgotten early instead. A
+// user is the name of a caller's token. Say at most 3 semaphores may be created, and the user anna has used a, b and c
+// in this order. Her request for d forgets a. A request of bob never does, since he could then create a with another
+// limit.
 //
-// A user who keeps to a rate often has a full bucket, and might not get the name back from a crowd. So a new name
-// replaces a name with a rate only if that has not been used for a minute (idleKept).
+// A web service has a name with a rate for each visitor. If a visitor stays below that rate, the budget is often full,
+// so the name looks idle between two calls. If it were forgotten, a flood of new visitors could take its place and lock
+// that visitor out. So a new name replaces a name with a rate only after a minute without use (idleKept).
 //
-// Invariant: a name is forgotten early only if callers define it, and nothing but that definition is lost. See
-// forgettableAt. The names of templates can be made again, so anybody may evict them (memory_idle.go).
+// Invariant: a name is forgotten early only if requests have defined it, and nothing but that definition is lost. See
+// forgettableAt. A semaphore of a template can be made again, so any user's request may evict it (memory_idle.go).
 
-// idleKey identifies a list of idle names. Names with a rate have their own list, because they have their own room.
+// idleKey identifies a list of idle names by their creator. The realm tells users of one name apart; see Holder.Realm.
+// Names with a rate have their own list, because their number has its own limit (memory_crowds.go).
 type idleKey struct {
 	user, realm string
 	hasRate     bool
@@ -56,8 +59,13 @@ func (s *State) unlistIdle(sem *semaphore) {
 	sem.idleList, sem.idleEntry = nil, nil
 }
 
-// forgettableAt returns from when on a listed semaphore may be forgotten. It is Never while the semaphore is held,
-// awaited or paused.
+// forgettableAt returns the earliest time at which a listed semaphore may be forgotten. It is Never while the semaphore
+// is held, awaited or paused, or has balances of tenants. Otherwise it is the time by which all of these are true:
+//
+//   - Its budgets have refilled.
+//   - Forgetting the rates that it had before hands out no tokens.
+//   - No holder of an ended lease can still report what it has used.
+//   - After a failover, the waiters of the last leader have had the time to reconnect.
 func (s *State) forgettableAt(sem *semaphore) time.Duration {
 	if sem.mustStayLoaded() || s.wouldLoseState(sem) {
 		return Never
@@ -69,8 +77,9 @@ func (s *State) forgettableAt(sem *semaphore) time.Duration {
 	return at
 }
 
-// awaitLateUsage keeps the budgets of r, which has ended, for as long as its holder may report what it has used.
-func awaitLateUsage(r *request) {
+// keepForLateUsage keeps the budgets that r has paid from being forgotten. The lease of r has ended, but its holder may
+// still report what it has used. That includes rates which requests have added to an operator's definition.
+func keepForLateUsage(r *request) {
 	for _, sem := range r.semaphores {
 		if r.awaitsUsage && sem.def.HasBudgets() {
 			sem.usageAwaitedUntil = max(sem.usageAwaitedUntil, r.endedAt+EndedKept)
@@ -81,7 +90,9 @@ func awaitLateUsage(r *request) {
 	}
 }
 
-// firstForgettable returns the first semaphore of a list that may be forgotten now and that a does not want, or nil.
+// firstForgettable returns the first semaphore of an idle list that may be forgotten now, or nil. The list is that of
+// the user of the request a. The semaphores that a asks for are skipped.
+//
 // It stops at a semaphore that was used within unusedFor, since the list is roughly in the order of use.
 // It unlists the semaphores that must stay, so that the next search does not pass them again.
 func (s *State) firstForgettable(a *Acquire, hasRate bool, unusedFor time.Duration) *semaphore {
@@ -105,8 +116,8 @@ func (s *State) firstForgettable(a *Acquire, hasRate bool, unusedFor time.Durati
 	return nil
 }
 
-// forgetLongestIdle drops the longest idle name of the user of a, and reports whether there was one. A name with a rate
-// must not have been used within rateUnusedFor.
+// forgetLongestIdle drops the longest idle name of the user who made the request a, and reports whether there was one.
+// A name with a rate must not have been used within rateUnusedFor.
 func (s *State) forgetLongestIdle(a *Acquire, rateUnusedFor time.Duration) bool {
 	sem := s.firstForgettable(a, false /* hasRate */, 0 /* unusedFor */)
 	withRate := s.firstForgettable(a, true /* hasRate */, rateUnusedFor)

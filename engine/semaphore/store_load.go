@@ -416,7 +416,7 @@ func (s *State) restoreRequest(d *decodedLease) error {
 		s.joinGroup(r, d.group)
 	} else {
 		s.ended = append(s.ended, r)
-		awaitLateUsage(r)
+		keepForLateUsage(r)
 	}
 	r.memory = s.memory.Charge(d.user, r.footprint())
 	return nil

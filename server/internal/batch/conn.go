@@ -15,8 +15,8 @@ type buffer [bufferSize]byte
 
 var buffers = sync.Pool{New: func() any { return new(buffer) }}
 
-// Conn joins writes and reads ahead. It borrows buffers only during a burst, so an idle connection stays small. One
-// goroutine may read while any number write.
+// Conn joins writes and reads ahead. It borrows buffers only while frames come in quick succession (a burst), so an
+// idle connection stays small. One goroutine may read while any number write.
 type Conn struct {
 	net.Conn
 
@@ -30,7 +30,8 @@ type Conn struct {
 	readErr error
 
 	// mu guards what follows.
-	mu         sync.Mutex
+	mu sync.Mutex
+	// deadline is the write deadline that was set last.
 	deadline   time.Time
 	expectMore bool
 	// out is the buffer for writes that are held back. It is nil while there are none.
@@ -39,6 +40,8 @@ type Conn struct {
 	pending []byte
 }
 
+// Read reads directly into b, until a read fills b. More data is then probably waiting, so the next Read fetches up to
+// bufferSize bytes in one system call, and later ones are served from that buffer.
 func (c *Conn) Read(b []byte) (n int, err error) {
 	if c.in == nil && !c.busy {
 		n, err = c.Conn.Read(b)
@@ -81,6 +84,8 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 	return c.Conn.SetWriteDeadline(t)
 }
 
+// Write sends b, together with any writes that were held back. After ExpectMore(true) it holds b back instead, until
+// the buffer is nearly full.
 func (c *Conn) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,6 +12,9 @@ import (
 	"github.com/permitd/permitd/server/internal/params"
 )
 
+// This file reads the parameters and the body of a request. It limits the memory and the time that a large or slow body
+// can take.
+
 // Limits of what a client may send.
 const (
 	// BodyMax is the largest body, in bytes. Definitions and modules of policies may be larger.
@@ -25,7 +28,7 @@ const (
 	discardTimeout = 10 * time.Second
 )
 
-// Decode reads the parameters of a request into the struct that documents them. They come in the query and in the body,
+// Decode reads the parameters of a request into the struct to which into points. They come in the query and the body,
 // which may be a JSON object or a form, whatever its content type is. A parameter that is unknown, given twice or of
 // the wrong type is a bad_request that names it. Only a GET ignores unknown parameters in the query, and its answer
 // warns of them.
@@ -37,7 +40,8 @@ func Decode(w http.ResponseWriter, r *http.Request, into any) error {
 	return params.Unmarshal(text, into)
 }
 
-// ReadParameters returns the parameters of a request as one JSON object.
+// ReadParameters returns the parameters of a request as one JSON object. into is as in Decode, but only says which
+// parameters exist.
 func ReadParameters(w http.ResponseWriter, r *http.Request, into any) ([]byte, error) {
 	maxBytes := int64(BodyMax)
 	if _, ok := into.(*api.Definition); ok {
@@ -65,7 +69,7 @@ func WarnOfIgnoredKey(r *http.Request, change string) []string {
 // ReadBody reads a body of up to maxBytes. It reads to the end, because only then does net/http notice a disconnect.
 //
 // Larger bodies pass more checks, so that they cannot use up the memory. The first 4 KiB are simply read. Beyond that,
-// the body counts against its user's quota of buffers. Beyond BodyMax, it also waits in awaitUploadSlot.
+// the body counts against its user's quota of buffers. Beyond BodyMax, it also waits in awaitUploadMemory.
 func ReadBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, error) {
 	if r.ContentLength == 0 || r.Body == nil {
 		return nil, nil
@@ -91,7 +95,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, maxBytes int64) ([]byte, e
 				return nil, err
 			}
 			defer release()
-			if err := rw.awaitUploadSlot(r, &body, rest, maxBytes); err != nil {
+			if err := rw.awaitUploadMemory(r, &body, rest, maxBytes); err != nil {
 				return nil, err
 			}
 		}
@@ -131,14 +135,14 @@ func IncompleteBody() error {
 	return api.BadRequest("", "incomplete request body; send the request again")
 }
 
-// awaitUploadSlot makes a body of more than BodyMax wait until memory is reserved for it, and then grows its buffer in
-// one step. body has the bytes read so far, and rest has the remainder. The reservation lasts until the handler
+// awaitUploadMemory makes a body of more than BodyMax wait until memory is reserved for it, and then grows its buffer
+// in one step. body has the bytes read so far, and rest has the remainder. The reservation lasts until the handler
 // returns, because decoding takes more memory than reading.
 //
 // Sixteen bodies of 12 MiB need more memory than a small server has, but refusing them would fail a script that uploads
 // in parallel. So uploads queue for a sixteenth of the memory limit. A slow sender can delay the others, but only a
 // token with the scope operate may send such a large body.
-func (rw *ResponseWriter) awaitUploadSlot(
+func (rw *ResponseWriter) awaitUploadMemory(
 	r *http.Request, body *bytes.Buffer, rest io.Reader, maxBytes int64,
 ) (err error) {
 	size := r.ContentLength
@@ -162,7 +166,7 @@ func (rw *ResponseWriter) awaitUploadSlot(
 	return nil
 }
 
-// EndUpload releases the memory that awaitUploadSlot has reserved, if any.
+// EndUpload releases the memory that awaitUploadMemory has reserved, if any.
 func (rw *ResponseWriter) EndUpload() {
 	if rw.releaseUpload != nil {
 		rw.releaseUpload()
@@ -193,8 +197,9 @@ func NameOf(r *http.Request) string {
 	return name
 }
 
-// DisconnectProbe returns a probe for admission.Gone. It sends the status 102, which clients ignore while they wait for
-// the final response.
+// DisconnectProbe returns the function with which admission.Gone finds out whether a waiting client has left, which
+// shows only when something is sent. The function sends the status 102, which clients ignore while they wait for the
+// final response.
 func DisconnectProbe(w http.ResponseWriter) func() {
 	return func() { w.WriteHeader(http.StatusProcessing) }
 }

@@ -23,7 +23,7 @@ type ResponseWriter struct {
 
 	// buffers limits each user's memory for large bodies and answers. It is nil until the token has been checked.
 	buffers *admission.Buffers
-	// releaseUpload is nil unless the request has a large body; see awaitUploadSlot.
+	// releaseUpload is nil unless the request has a large body; see awaitUploadMemory.
 	releaseUpload func()
 	// allowsLargeBody is true if the body is worth reading before a refusal.
 	allowsLargeBody bool

@@ -9,9 +9,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// This file measures what the program around a server provides: its certificates, its files and its log.
+// This file has the metrics of three things that a server depends on: certificates that expire, watched files that
+// cannot be used, and a log that drops lines.
 
 const (
+	// expiryNoticeMax is the longest time before its expiry at which a certificate counts as expiring.
 	expiryNoticeMax  = 14 * 24 * time.Hour
 	expiryCheckEvery = time.Minute
 	expiryWarnEvery  = 24 * time.Hour
@@ -26,8 +28,8 @@ var (
 		"1 while the server cannot use a file that it watches, such as that of --declare or --tokens.", "file")
 )
 
-// Certificates is a prometheus.Collector of when certificates expire. Its keys are flags without their dashes. Each
-// function returns the present certificate, or nil if that cannot be read, and must be safe for concurrent use.
+// Certificates is a prometheus.Collector of when certificates expire. Its keys name flags, as in "tls-cert". Each
+// function returns the current certificate, or nil if that cannot be read, and must be safe for concurrent use.
 type Certificates map[string]func() *x509.Certificate
 
 // expiring reports whether a certificate should have been renewed by now. Tools usually renew one when a third of its
@@ -84,7 +86,7 @@ func (cs Certificates) Watch(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// Files is a prometheus.Collector of whether watched files are unusable. Its keys are flags without their dashes.
+// Files is a prometheus.Collector of whether watched files are unusable. Its keys name flags, as in "tokens".
 type Files map[string]func() bool
 
 // Describe implements prometheus.Collector.

@@ -51,7 +51,7 @@ func (op *Handlers) exceptionsTo(pattern string) (exceptions, error) {
 			found.overlapping = append(found.overlapping, t)
 		}
 	}
-	// The leader goes on granting between pages.
+	// The semaphores are read in pages, so that the leader can continue to grant in between.
 	const pageSize = 250
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for after := ""; ; {
@@ -212,13 +212,14 @@ type freeze struct {
 	// condition applies only to the template with the pattern itself.
 	condition engine.Condition
 
-	result            PauseAllResult
+	result PauseAllResult
+	// exceptionsChanged counts the changes so far, without that of the template itself.
 	exceptionsChanged int
 }
 
 // freezeChange is a change that a freeze has made, with the definition before it.
 type freezeChange struct {
-	entry  api.Event
+	event  api.Event
 	before engine.Definition
 }
 
@@ -243,7 +244,7 @@ func (f *freeze) serve(w http.ResponseWriter) error {
 // apply changes the templates first, and then the semaphores that still differ. So a name that follows a template gets
 // no pause of its own.
 func (f *freeze) apply() error {
-	own, err := f.op.engine.Template(f.op.ctx, f.pattern)
+	template, err := f.op.engine.Template(f.op.ctx, f.pattern)
 	if f.paused && errors.Is(err, semaphore.ErrUnknownTemplate) {
 		refusal := f.op.presenter.ProblemOf(err)
 		if templates, err := f.op.engine.Templates(f.op.ctx); err == nil {
@@ -255,16 +256,16 @@ func (f *freeze) apply() error {
 		return err
 	}
 	if f.paused {
-		f.reason = cmp.Or(f.reason, own.Definition.Pause.Reason)
+		f.reason = cmp.Or(f.reason, template.Definition.Pause.Reason)
 	}
-	if own.Definition.Paused != f.paused || f.condition.IfRev > 0 {
-		change, err := f.changeTemplate(&own)
+	if template.Definition.Paused != f.paused || f.condition.IfRev > 0 {
+		change, err := f.changeTemplate(&template)
 		if err != nil {
 			return err
 		}
 		f.record(change)
 	}
-	f.result.Template = templateOf(&own)
+	f.result.Template = templateOf(&template)
 
 	found, err := f.op.exceptionsTo(f.pattern)
 	if err != nil {
@@ -330,8 +331,8 @@ func (f *freeze) changeTemplate(t *semaphore.Template) (*freezeChange, error) {
 	if change.before.Definition.Paused == f.paused {
 		return nil, nil
 	}
-	entry := api.Event{Type: "template_put", Template: t.Pattern, Rev: t.Rev}
-	return &freezeChange{entry, change.before.Definition}, nil
+	event := api.Event{Type: "template_put", Template: t.Pattern, Rev: t.Rev}
+	return &freezeChange{event, change.before.Definition}, nil
 }
 
 // changeSemaphore pauses or resumes a semaphore. The change is nil if somebody else has done that since sem was read,
@@ -344,11 +345,12 @@ func (f *freeze) changeSemaphore(sem *engine.Semaphore) (*freezeChange, error) {
 	if err != nil || before.Definition.Paused == f.paused {
 		return nil, err
 	}
-	entry := api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: after.Rev}
-	return &freezeChange{entry, before.Definition}, nil
+	event := api.Event{Type: "semaphore_changed", Semaphore: sem.Name, Rev: after.Rev}
+	return &freezeChange{event, before.Definition}, nil
 }
 
-// record adds changes to the events and to the result. It skips those that are nil.
+// record adds changes to the events and to the result. It skips those that are nil. Of one freeze, the audit log lists
+// only the template itself and the first freezeListedMax exceptions.
 func (f *freeze) record(changes ...*freezeChange) {
 	var auditEvents []api.Event
 	listedMax := freezeListedMax - f.exceptionsChanged
@@ -356,16 +358,16 @@ func (f *freeze) record(changes ...*freezeChange) {
 		if c == nil {
 			continue
 		}
-		entry := c.entry
+		event := c.event
 		after := c.before.WithPause(f.paused, f.reason)
-		entry.Reason = withPauseReason(describeChanges(&c.before, &after), f.reason)
-		if entry.Template == f.pattern {
+		event.Reason = withPauseReason(describeChanges(&c.before, &after), f.reason)
+		if event.Template == f.pattern {
 			listedMax = 1 // The change of the template itself comes alone, and is always listed.
 		} else {
 			f.exceptionsChanged++
 		}
-		auditEvents = append(auditEvents, entry)
-		reported := PauseChange{Template: entry.Template, Semaphore: entry.Semaphore, Ended: api.PauseOf(&c.before)}
+		auditEvents = append(auditEvents, event)
+		reported := PauseChange{Template: event.Template, Semaphore: event.Semaphore, Ended: api.PauseOf(&c.before)}
 		f.result.Changed = append(f.result.Changed, reported)
 	}
 	f.op.events.RecordFirst(f.request, f.who, listedMax, auditEvents)
@@ -382,6 +384,6 @@ func (f *freeze) recordUnlistedCount() {
 		verb = "paused"
 	}
 	reason := withPauseReason(fmt.Sprintf("%s %d more", verb, count), f.reason)
-	entry := api.Event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
-	f.op.events.Record(f.request, f.who, entry)
+	event := api.Event{Type: "template_put", Template: f.pattern, Count: count, Reason: reason}
+	f.op.events.Record(f.request, f.who, event)
 }

@@ -38,12 +38,16 @@ func (p Part) Of(t Tokens) int64 {
 	return min(t.Input+t.Output, amountMax)
 }
 
-// Source says where a response has the real cost in a budget.
+// Source says where a response reports the real cost that one budget is charged: in a header, in a JSON field, or as
+// the token counts of a model API.
 type Source struct {
 	Budget string
 	// Part is empty for a header or a JSON field.
-	Part         Part
-	header, path string
+	Part Part
+	// header is the name of the header, or "".
+	header string
+	// path is the JSON field with a dot before each key, as in .usage.total_tokens, or "".
+	path string
 	// factor multiplies the number in the header or the field.
 	factor float64
 }
@@ -52,7 +56,7 @@ type Source struct {
 var factorAtEnd = regexp.MustCompile(`^(.*)\*([-+]?\.?[0-9][^*]*)$`)
 
 // ParseSources parses used, which maps each budget to header:NAME, json:FIELD or a Part. NAME and FIELD may end in
-// *FACTOR.
+// *FACTOR. For example, usd=json:usage.cost*1000000 charges the budget usd a million times the field usage.cost.
 func ParseSources(used map[string]string) (sources []Source, err error) {
 	for budget, text := range used {
 		source, factorText := text, "1"
@@ -80,7 +84,7 @@ func ParseSources(used map[string]string) (sources []Source, err error) {
 	return sources, nil
 }
 
-// InBody reports whether a source is in the body of the response, which must then not be compressed.
+// InBody reports whether any source is in the body of the response, which must then not be compressed.
 func InBody(sources []Source) bool {
 	return slices.ContainsFunc(sources, func(s Source) bool { return s.header == "" })
 }

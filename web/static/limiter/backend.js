@@ -1,4 +1,8 @@
-// This file makes a limiter's calls to permitd. It retries them, sends them together, and follows outages.
+// A limiter (../limiter.js) limits each user of a web route, with one semaphore for each user. This file makes the
+// limiter's calls to permitd. It retries them, batches them into one write, and turns refusals into HTTP statuses.
+//
+// A call that reaches no server begins an outage. Until a probe in the background reaches a server again, no request
+// calls permitd. Each gets 503 immediately, or is let through if the limiter "fails open". Times are in milliseconds.
 
 import {isUnavailable, Problem} from "../permitd.js"
 import {onClose} from "./exchange.js"
@@ -8,11 +12,15 @@ import {builtin, performance, sleep, sleepInBackground, timers} from "./runtime.
 /** @import {Balance, Consumed, ConsumeRequest, Lease, Permitd, Request} from "../permitd.js" */
 /** @import {Response} from "./responses.js" */
 
-/** @typedef {{concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings */
+/**
+ * concurrency is how many requests each user may have in progress. failOpen lets requests through during an outage.
+ * unavailableAfter is how long no server may answer before an outage begins.
+ * @typedef {{concurrency?: number, failOpen: boolean, unavailableAfter: number}} Settings
+ */
 
 // A caller can send its next request before its last one has released the permit, so a request waits a little.
 export const concurrencyWait = 100
-// After a failed connection, a request pauses for retryDelay, and then has at least attemptTimeMin.
+// After a failed connection, a request pauses for retryDelay, and its next attempt gets at least attemptTimeMin.
 const retryDelay = 100
 const attemptTimeMin = 250
 // probeInterval is the pause between two probes of an unavailable server.
@@ -22,7 +30,10 @@ const limitersMax = 1000
 // The caller or a policy has caused these errors, and waiting cannot help.
 const finalRefusals = ["denied_by_policy", "cost_exceeds_burst", "weight_exceeds_limit"]
 
-/** Backend belongs to all limiters with one client and name, since a handler may make one for each request. */
+/**
+ * Backend makes a limiter's calls, and remembers whether there is an outage. All limiters with the same client and name
+ * share one Backend, since a handler may make a new limiter for each request.
+ */
 export class Backend {
   /** @type {WeakMap<Permitd, Map<string, Backend>>} */
   static #byClient = new WeakMap()
@@ -47,6 +58,7 @@ export class Backend {
   }
 
   /**
+   * Returns the Backend for a client and a limiter's name, and creates it on first use.
    * Throws if a limiter of that client and name has other options, because each would replace the other's rate.
    * @param {Permitd} client
    * @param {string} name
@@ -76,24 +88,26 @@ export class Backend {
     if (!this.#hasOutage) {
       try {
         await nextBatch()
-        return await this.#request(type, semaphore, options, response)
+        return await this.#sendWithRetries(type, semaphore, options, response)
       } catch (error) {
-        if (!isUnavailable(error)) throw this.#explain(error)
-        if (!this.#hasOutage) this.#sitOutOutage(/** @type {Error} */ (error))
+        if (!isUnavailable(error)) throw this.#toResponseError(error)
+        if (!this.#hasOutage) this.#probeDuringOutage(/** @type {Error} */ (error))
       }
     }
     if (!this.#settings.failOpen) throw retryLater(503)
   }
 
   /**
-   * Asks again after a limit_mismatch, and after a failed connection unless the limiter may fail open.
+   * Sends a call, and retries it in two cases. If the user's semaphore exists with another limit (limit_mismatch), the
+   * retry names that limit. After a failed connection, it retries until no server has answered for unavailableAfter,
+   * unless the limiter may fail open. All attempts together wait in the queue for at most options.wait.
    * @param {"acquire" | "consume"} type
    * @param {string} semaphore
    * @param {Request & ConsumeRequest} options
    * @param {Response} response
    * @returns {Promise<Lease | Consumed>}
    */
-  async #request(type, semaphore, options, response) {
+  async #sendWithRetries(type, semaphore, options, response) {
     const {concurrency, failOpen, unavailableAfter} = this.#settings
     const began = performance.now()
     let giveUpAt = began + unavailableAfter
@@ -126,6 +140,7 @@ export class Backend {
   }
 
   /**
+   * Takes a lease. It warns if the lease's slot shows that the semaphore has a higher limit than the request named.
    * @param {string} semaphore
    * @param {Request} request
    * @returns {Promise<Lease>}
@@ -144,7 +159,7 @@ export class Backend {
    * @param {any} error
    * @returns {Error}
    */
-  #explain(error) {
+  #toResponseError(error) {
     if (!(error instanceof Problem)) return error
     if (finalRefusals.includes(error.kind)) return new Refused(error.status)
     const isTemporary = error.kind === "no_permit" || error.status === 429 || error.status === 503
@@ -163,7 +178,7 @@ export class Backend {
    * Marks an outage, and probes a name that no user has until a server answers. Even a refusal ends the outage.
    * @param {Error} cause
    */
-  async #sitOutOutage(cause) {
+  async #probeDuringOutage(cause) {
     const {failOpen, unavailableAfter} = this.#settings
     this.#hasOutage = true
     const consequence = failOpen ? "fails open" : "answers 503"
@@ -179,7 +194,8 @@ export class Backend {
 
   /**
    * Counts a running request of a limiter that may fail open. A request with a lease counts too, or the start of an
-   * outage would double the concurrency. One without a lease is refused if this process runs enough of them.
+   * outage would double the concurrency. A request without a lease gets 429 if this process already runs as many
+   * requests of the user as the concurrency allows.
    * @param {string} semaphore
    * @param {boolean} hasLease
    * @returns {Promise<(() => void) | undefined>} a function to call when the request has ended
@@ -201,7 +217,8 @@ export class Backend {
   }
 
   /**
-   * @param {Lease} lease Its balances stand in if the server is too old to peek.
+   * Reads the user's balances without paying (a peek), for a request that holds a lease already.
+   * @param {Lease} lease Its balances are used instead if the server is too old to peek.
    * @param {string} semaphore
    * @param {Request} request
    * @returns {Promise<Record<string, Balance>>} the enforced budgets, of which there are none if the limiter fails open
@@ -265,8 +282,9 @@ function withSortedFields(key, value) {
 }
 
 // A write to a socket costs Node more than the rest of a call. So the calls of all limiters wait for the end of the
-// event loop's turn, and then share one write. The sockets are corked only while those calls are made. So no other
-// call of a client is delayed, and a busy handler cannot use up the timeout of a call that has not left.
+// event loop's turn, and then share one write. For that the sockets are corked, which makes them buffer their writes.
+// They are corked only while those calls are made. So no other call of a client is delayed, and a busy handler cannot
+// use up the timeout of a call that has not been sent.
 
 /** @type {Set<any>} It has the sockets of the clients. Only Node's own WebSocket reveals them. */
 const sockets = new Set()
@@ -279,7 +297,10 @@ builtin("node:diagnostics_channel").subscribe("undici:client:sendHeaders", (/** 
 /** @type {Promise<void> | undefined} */
 let batch
 
-/** @returns {Promise<void>} Whoever awaits it must send its message before its next await. */
+/**
+ * Resolves at the end of the event loop's turn, while the sockets are corked.
+ * @returns {Promise<void>} Whoever awaits it must send its message before its next await.
+ */
 function nextBatch() {
   if (batch) return batch
   batch = new Promise(resolve => timers.setImmediate(resolve))
@@ -297,25 +318,25 @@ function nextBatch() {
  * Ends a wait if its caller leaves, or if no server has had the request in its queue for unavailableAfter.
  * @param {Response} response may be undefined.
  * @param {number} unavailableAfter
- * @returns {{options: Request, silentSince: () => number, stop: () => void}} The call takes options, and stop must
- *   follow it. silentSince returns when the call began, or when it last lost its server.
+ * @returns {{options: Request, silentSince: () => number, stop: () => void}} Add options to the call, and call
+ *   stop after it. silentSince returns when the call began, or when it last lost its server.
  */
 function watchWait(response, unavailableAfter) {
   const controller = new AbortController()
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let silence
+  let silenceTimer
   let silentSince = 0
   const noteSilence = () => {
-    if (silence) return
+    if (silenceTimer) return
     silentSince = performance.now()
     // If a handler has blocked the event loop, the answer may have arrived. Bun reads it before a second immediate.
-    silence = timers.setTimeout(() => timers.setImmediate(timers.setImmediate, () => {
-      if (silence) controller.abort(Object.assign(new Error("no server answers"), {kind: "unavailable"}))
+    silenceTimer = timers.setTimeout(() => timers.setImmediate(timers.setImmediate, () => {
+      if (silenceTimer) controller.abort(Object.assign(new Error("no server answers"), {kind: "unavailable"}))
     }), unavailableAfter)
   }
   const noteAnswer = () => {
-    timers.clearTimeout(silence)
-    silence = undefined
+    timers.clearTimeout(silenceTimer)
+    silenceTimer = undefined
   }
   noteSilence()
   const stopListening = response && onClose(response, () => controller.abort(retryLater(429)))

@@ -1,6 +1,16 @@
 """A limit for each user of a web route. All times are in seconds.
 
-admit checks its arguments in the caller's thread. Everything else runs in the event loop of the client's channel:
+A route calls admit of Limiter or AsyncLimiter, which are at the end of this file. Each user has a semaphore. With only
+a rate, admit sends a consume. With concurrency, or with an estimate as its cost, admit takes a lease, which the
+middleware releases when the response has ended. These types from other files take part:
+
+    Channel    the client's WebSocket to permitd
+    Asked      one call to permitd: its message, and later its grant
+    Response   one web request in progress, with the headers and the leases that admit has left for the middleware
+    Permit     a web request's hold on one semaphore, which all its calls of admit share
+    Admission  the result of admit; its method settle replaces an estimate with the real cost
+
+admit checks its arguments in the caller's thread, in _prepare. Everything else runs in the channel's event loop:
 _decide asks for the user's semaphore, and leaves the headers, the permit or the refusal with the current Response.
 A call that finds no server starts an outage. During an outage no request asks, and a probe looks for the server.
 
@@ -39,7 +49,7 @@ else:
 CONCURRENCY_WAIT = 0.1
 # POLL_EVERY is how often a request looks for a change that another thread may make.
 POLL_EVERY = 0.02
-# If code of the handler can still run after a response was cut off, the release waits for settle up to SETTLE_WAIT.
+# A handler may still call Admission.settle after its response was cut off. The release then waits up to SETTLE_WAIT.
 # With concurrency, that would lock the user out, so it waits only for SETTLE_WAIT_WITH_CONCURRENCY.
 SETTLE_WAIT = 30.0
 SETTLE_WAIT_WITH_CONCURRENCY = CONCURRENCY_WAIT / 2
@@ -88,7 +98,9 @@ _states: WeakKeyDictionary[Client | AsyncClient, dict[str, _SharedState]] = Weak
 
 
 def _shared_state(client: Client | AsyncClient, name: str, settings: object) -> _SharedState:
-    """Raises ValueError if the name has other settings already, because each limiter would replace the other's rate."""
+    """Returns the state for a client and a limiter's name, and creates it on first use.
+
+    Raises ValueError if the name has other settings already, because each limiter would replace the other's rate."""
     known, new = _states.setdefault(client, {}), _SharedState(settings)
     state = known.setdefault(name, new) if len(known) < LIMITERS_MAX else known.get(name, new)
     if state.settings != settings:
@@ -96,13 +108,13 @@ def _shared_state(client: Client | AsyncClient, name: str, settings: object) -> 
     return state
 
 
-def _check_options(options: Mapping[str, object], taker: str, *further_names: str) -> None:
+def _check_options(options: Mapping[str, object], function_name: str, *further_names: str) -> None:
     """Raises TypeError for an option that would not limit as its author expects."""
     if "limit" in options:
         raise TypeError(NO_LIMIT)
     if unknown := options.keys() - CallOptions.__annotations__:
         names = ", ".join([*CallOptions.__annotations__, *further_names])
-        raise TypeError(f"{taker} takes no {min(unknown)}, only {names}")
+        raise TypeError(f"{function_name} takes no {min(unknown)}, only {names}")
     _check_rate(options)
 
 
@@ -121,7 +133,7 @@ def _is_number(cost: object) -> bool:
 
 
 def _consume_like(model: Asked, semaphore: str) -> Asked:
-    """Prepares a consume that does not wait, with the options of a call."""
+    """Prepares a consume that does not wait, with the options of the call model."""
     asked = ask_like(model, semaphore, wait=0)
     asked.type = "consume"
     asked.call = ""
@@ -130,8 +142,10 @@ def _consume_like(model: Asked, semaphore: str) -> Asked:
     return asked
 
 
-def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"]) -> Asked:
-    """Prepares a peek or a refill with the rate and the attributes of a call."""
+def _peek_or_refill_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"]) -> Asked:
+    """Prepares a call that pays nothing, with the rate and the attributes of the call model.
+
+    A peek reads the user's balances, and a refill makes them full again."""
     asked = _consume_like(model, semaphore)
     asked.message.pop("cost", None)
     asked.message[flag] = True
@@ -139,7 +153,7 @@ def _reading_like(model: Asked, semaphore: str, flag: Literal["peek", "refill"])
 
 
 class _BaseLimiter(Generic[LeaseT]):
-    """What both kinds of limiters have."""
+    """The logic that Limiter and AsyncLimiter share."""
 
     _client_type: type[Client | AsyncClient]
     _lease_type: type[LeaseT]
@@ -190,20 +204,21 @@ class _BaseLimiter(Generic[LeaseT]):
         if concurrency:
             self._options["limit"] = concurrency
         # _model is never sent. Calls without overrides copy it, so that its options are checked only once.
-        self._model = self._ask(self._options, takes_lease=bool(concurrency))
+        self._model = self._build_call(self._options, takes_lease=bool(concurrency))
         self._state = _shared_state(client, name, (self._options, fail_open, self._unavailable_after))
 
     def _prepare(self, user: User, overrides: CallOptions) -> tuple[Asked | None, Response]:
-        """Returns the call for a request, or None for a free preflight, and the request's response.
+        """Returns the call to permitd for a web request, and that request's Response. It sends nothing.
 
-        Raises for a mistake, also during an outage."""
+        The call is None for a CORS preflight that the framework answers without running a route, which pays nothing.
+        Invalid arguments raise an exception, also during an outage."""
         response = current_response.get()
         is_in_route = response is not None and not response.has_ended
         model = self._model
         if overrides:
             _check_options(overrides, "admit")
             may_settle = is_in_route and _is_number(overrides.get("cost"))  # Only a lease can be settled.
-            model = self._ask({**self._options, **overrides}, takes_lease=may_settle or bool(self._concurrency))
+            model = self._build_call({**self._options, **overrides}, takes_lease=may_settle or bool(self._concurrency))
         if self._client._closed:
             raise closed_error()
         if response and response.is_free_preflight and response.is_free_preflight():  # A preflight has no user.
@@ -215,21 +230,22 @@ class _BaseLimiter(Generic[LeaseT]):
             raise RuntimeError(NO_MIDDLEWARE)
         return asked, Response()
 
-    def _prepare_reading(self, user: User, rate: str | None, flag: Literal["peek", "refill"]) -> tuple[Asked, Response]:
-        """Is _prepare for balances and reset."""
+    def _prepare_unpaid(self, user: User, rate: str | None, flag: Literal["peek", "refill"]) -> tuple[Asked, Response]:
+        """Does what _prepare does, for the methods balances (a peek) and reset (a refill)."""
         options = self._options if rate is None else {**self._options, "rate": rate}
         _check_rate(options)
-        asked = _reading_like(self._ask(options, takes_lease=False), semaphore_of(self._name, user), flag)
+        asked = _peek_or_refill_like(self._build_call(options, takes_lease=False), semaphore_of(self._name, user), flag)
         return asked, current_response.get() or Response()
 
-    def _ask(self, options: Mapping[str, object], *, takes_lease: bool) -> Asked:
-        """Raises TypeError or ValueError for an option that cannot be sent."""
+    def _build_call(self, options: Mapping[str, object], *, takes_lease: bool) -> Asked:
+        """Builds an acquire or a consume, but does not send it. Raises TypeError or ValueError for a bad option."""
         request = {**options, "per_user": True} if takes_lease else dict(options)
         if _is_number(request.get("cost")):
             request["cost"] = {REQUESTS: amount_of("cost", request["cost"])}
         return self._client._ask("acquire" if takes_lease else "consume", self._name, cast(Request, request))
 
     async def _decide(self, asked: Asked | None, response: Response, overrides: CallOptions) -> Admission[LeaseT]:
+        """Admits a request or raises Refused, and adds the rate limit's headers to the response."""
         if not asked:
             return Admission({}, None, ignore_settlement)
         channel = self._client._channel(asyncio.get_running_loop())
@@ -255,12 +271,12 @@ class _BaseLimiter(Generic[LeaseT]):
             else:  # Another task of this request is asking for the permit.
                 await sleep(POLL_EVERY)
         try:
-            return await self._admit_anew(channel, asked, response, permit, is_estimate)
+            return await self._admit_by_server(channel, asked, response, permit, is_estimate)
         finally:
             if not permit.is_granted:
                 response.permits.pop(key, None)
 
-    async def _admit_anew(
+    async def _admit_by_server(
         self, channel: Channel, asked: Asked, response: Response, permit: Permit[LeaseT], is_estimate: bool
     ) -> Admission[LeaseT]:
         """Has the server decide a call. If the call takes a permit, it marks permit as granted."""
@@ -277,13 +293,18 @@ class _BaseLimiter(Generic[LeaseT]):
     async def _admit_again(
         self, channel: Channel, asked: Asked, response: Response, held: Permit[LeaseT], is_estimate: bool
     ) -> Admission[LeaseT]:
-        """Decides a call of a request that holds the permit. It never waits in the user's queue."""
-        if not held.lease:
+        """Decides a further admit of a request that holds the permit. It never waits in the user's queue.
+
+        Even a consume needs a free permit, so the request could end up waiting for itself. Instead the call reads the
+        balances, and owes its cost: the lease that the request holds reports that cost at its release."""
+        if not held.lease:  # The request was let through during an outage.
             return Admission({}, None, ignore_settlement)
-        if not self._concurrency:  # Any number of requests could owe at once, so a call pays at once where it can.
+        # Without concurrency, any number of a user's requests could owe costs that the server does not know of yet.
+        # So the call first tries to pay immediately.
+        if not self._concurrency:
             try:
                 attempt = ask_like(asked, asked.semaphore, wait=0)
-                return await self._admit_anew(channel, attempt, response, Permit(), is_estimate)
+                return await self._admit_by_server(channel, attempt, response, Permit(), is_estimate)
             except Refused as refused:
                 if not (isinstance(refused.__cause__, Problem) and refused.__cause__.fields.get("cause") == "permits"):
                     raise
@@ -291,7 +312,7 @@ class _BaseLimiter(Generic[LeaseT]):
         answer = held.lease._asked.grant
         try:
             if answer.get("budgets"):
-                peeked = await self._ask_server(channel, _reading_like(asked, asked.semaphore, "peek"), response)
+                peeked = await self._ask_server(channel, _peek_or_refill_like(asked, asked.semaphore, "peek"), response)
                 answer = peeked.grant if peeked else {}
         except Problem as problem:
             if problem.kind != "upgrade_required":  # For a server without peek, the balances of the grant must do.
@@ -318,7 +339,9 @@ class _BaseLimiter(Generic[LeaseT]):
         return balances(peeked.grant) if peeked else {}
 
     async def _reset_own_rate(self, asked: Asked, response: Response) -> bool | None:
-        """Returns the result of reset, or None if the limiter's own rate is not the one in force."""
+        """Refills the rate that the limiter names.
+
+        Returns the result of reset, or None if the limiter's own rate is not the one in force."""
         if "rate" not in asked.message:  # Only an operator's rate can apply. The peek notices an outage.
             asked.message["peek"] = asked.message.pop("refill")
         try:
@@ -332,7 +355,7 @@ class _BaseLimiter(Generic[LeaseT]):
         return True if "refill" in asked.message else None
 
     def _reset_operators_rate(self, semaphore: str, response: Response) -> bool:
-        """Returns the result of reset. It blocks."""
+        """Refills a rate that an operator has defined, and returns the result of reset. It blocks."""
         try:
             refill_operators_rate(self._client._servers.in_effect(), semaphore, self._unavailable_after)
         except Problem as problem:
@@ -345,7 +368,9 @@ class _BaseLimiter(Generic[LeaseT]):
         return True
 
     async def _ask_server(self, channel: Channel, asked: Asked, response: Response) -> Asked | None:
-        """Returns the attempt that was granted, or None if the limiter fails open. Raises Refused."""
+        """Sends a call, unless there is an outage.
+
+        Returns the attempt that was granted, or None if the limiter fails open. Raises Refused."""
         if channel not in self._state.probes:
             try:
                 return await self._await_grant(channel, asked, response)
@@ -387,7 +412,7 @@ class _BaseLimiter(Generic[LeaseT]):
             watchdog.forget(call)
 
     def _refusal_for(self, problem: Problem) -> Refused | None:
-        """Returns None if the problem is a mistake of the program or of its configuration."""
+        """Returns the HTTP refusal for a problem, or None if the program or its configuration has a mistake."""
         if problem.kind in ("denied_by_policy", "cost_exceeds_burst", "weight_exceeds_limit"):  # Waiting cannot help.
             return Refused(problem.status)
         if problem.kind != "no_permit" and problem.status not in (429, 503):
@@ -400,6 +425,7 @@ class _BaseLimiter(Generic[LeaseT]):
         return Refused(429, response_headers(problem.fields, retry_after_ms))
 
     def _accept_consume(self, granted: Asked | None) -> Admission[LeaseT]:
+        """Returns the admission for a consume. granted is None if the limiter fails open."""
         if not granted:
             return Admission({})
         if not granted.grant.get("budgets"):
@@ -495,7 +521,7 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
     _lease_type = AsyncLease
 
     def admit(self, user: User, **options: Unpack[CallOptions]) -> Coroutine[Any, Any, Admission[AsyncLease]]:
-        """Is Limiter.admit for asyncio. If you forget to await it, the middleware turns the response into a 500.
+        """Like Limiter.admit, for asyncio. If you forget to await it, the middleware turns the response into a 500.
 
         Under ASGIMiddleware, a request whose caller disconnects leaves the queue."""
         asked, response = self._prepare(user, options)
@@ -507,13 +533,13 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
         return await _in_lasting_loop(self._decide(asked, response, options), response)
 
     async def balances(self, user: User, *, rate: str | None = None) -> dict[str, Balance]:
-        """Is Limiter.balances for asyncio."""
-        asked, response = self._prepare_reading(user, rate, "peek")
+        """Like Limiter.balances, for asyncio."""
+        asked, response = self._prepare_unpaid(user, rate, "peek")
         return await _in_lasting_loop(self._balances(asked, response), response)
 
     async def reset(self, user: User, *, rate: str | None = None) -> bool:
-        """Is Limiter.reset for asyncio."""
-        asked, response = self._prepare_reading(user, rate, "refill")
+        """Like Limiter.reset, for asyncio."""
+        asked, response = self._prepare_unpaid(user, rate, "refill")
         result = await _in_lasting_loop(self._reset_own_rate(asked, response), response)
         if result is None:
             return await asyncio.to_thread(self._reset_operators_rate, asked.semaphore, response)
@@ -521,7 +547,9 @@ class AsyncLimiter(_BaseLimiter[AsyncLease]):
 
 
 def _in_lasting_loop(work: Coroutine[Any, Any, T], response: Response) -> Awaitable[T]:
-    """Under WSGI, the event loop of an async view ends with the view, but a permit or an outage lasts longer."""
+    """Runs work in an event loop that outlasts the request.
+
+    Under WSGI, the event loop of an async view ends with the view, but a permit or an outage lasts longer."""
     if response.is_wsgi:
         return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, background_loop()))
     return work
@@ -561,14 +589,14 @@ class Limiter(_BaseLimiter[Lease]):
         """Returns what the user has left, by budget, and charges nothing. rate is the user's plan, as in admit.
 
         In an outage it raises Refused, or returns no budgets with fail_open."""
-        return _result_of(self._balances(*self._prepare_reading(user, rate, "peek")))
+        return _result_of(self._balances(*self._prepare_unpaid(user, rate, "peek")))
 
     def reset(self, user: User, *, rate: str | None = None) -> bool:
         """Gives the user the whole rate back, and returns whether it could. rate is the user's plan, as in admit.
 
         It cannot if another caller's rate is in force, or if an operator's is and the token lacks the scope operate.
         It logs that once. In an outage it raises Refused, or returns False with fail_open."""
-        asked, response = self._prepare_reading(user, rate, "refill")
+        asked, response = self._prepare_unpaid(user, rate, "refill")
         result = _result_of(self._reset_own_rate(asked, response))
         return self._reset_operators_rate(asked.semaphore, response) if result is None else result
 

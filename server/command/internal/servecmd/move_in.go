@@ -23,11 +23,12 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// With --from-redis or --from-data, a server does what permitd move does before it serves, unless another server has
-// done that already. quorum.EnsureMoved decides that. This file has the flags, and the retries of that call.
+// To change to new Redis nodes, an operator restarts the servers with --from-redis or --from-data, which name the old
+// store. The first server to start then moves the data to the new nodes before it serves, as `permitd move` would.
+// quorum.EnsureMoved makes the move, unless another server has made it. This file has the flags, and retries that call.
 
 // After a failed move, a server waits for a random time up to a bound. The bound doubles from moveBackoffMin to
-// moveBackoffMax, so that of several movers one is soon left alone for as long as its move takes.
+// moveBackoffMax, because servers that move concurrently interrupt each other. Soon one of them has time to finish.
 const (
 	moveBackoffMin = 500 * time.Millisecond
 	moveBackoffMax = time.Minute
@@ -92,11 +93,13 @@ func (o *oldStore) refuseEmptyCluster(context.Context) (map[string]string, error
 		o.flag)
 }
 
-// moveIn returns nil once the data is on the nodes of cfg, or ctx has ended. Until then it answers on l.
+// moveIn moves the data from the old store to the nodes of cfg, and answers HTTP requests on l in the meantime. It
+// returns nil once the data is on those nodes, or ctx has ended.
 func (s *serveOptions) moveIn(ctx context.Context, cfg server.Config, l *net.TCPListener) error {
 	if err := checkServerConfig(cfg); err != nil {
 		return cli.Misconfigured("%w", err)
 	}
+	// SIGHUP asks a server to reload its files, so it must not end the process during the move.
 	ignored := make(chan os.Signal, 1)
 	signal.Notify(ignored, syscall.SIGHUP)
 	defer signal.Stop(ignored)
@@ -155,7 +158,7 @@ func checkServerConfig(cfg server.Config) error {
 }
 
 // retryMove calls attempt until it succeeds, is refused twice for the same reason, or ctx ends. A single refusal may
-// only mean that another mover was changing the nodes.
+// only mean that another server was changing the nodes.
 func retryMove(ctx context.Context, attempt func() (moved bool, _ error), log *slog.Logger) (moved bool, _ error) {
 	backoff := moveBackoffMin
 	previous := ""
@@ -191,7 +194,7 @@ func retryMove(ctx context.Context, attempt func() (moved bool, _ error), log *s
 }
 
 // ensureMovedFromDirectory is quorum.EnsureMoved from the embedded store in dir. A missing store counts as an empty
-// node, and is not created. A store that cannot be opened, as while a server has it, counts as a silent node.
+// node, and is not created. A store that cannot be opened, as while a server has it, counts as a node that is down.
 func ensureMovedFromDirectory(ctx context.Context, move quorum.MoveConfig, dir string) (moved bool, err error) {
 	_, statErr := os.Stat(localnode.Path(dir))
 	missing := errors.Is(statErr, os.ErrNotExist)

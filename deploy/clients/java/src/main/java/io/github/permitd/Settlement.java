@@ -5,7 +5,10 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 
-/** What the program has noted for the release of a lease: its real costs, and a backoff. Any thread may use it. */
+/**
+ * What the program has noted for the release of a lease: its real costs, and a backoff, which is a time without grants.
+ * Any thread may use it.
+ */
 final class Settlement {
     private volatile Map<String, Long> usedByBudget = Map.of();
     private volatile String backoff = "";
@@ -25,12 +28,15 @@ final class Settlement {
         return usedByBudget.isEmpty() && backoff.isEmpty();
     }
 
+    /** Adds the costs and the backoff to the message that releases the lease. features is what the server supports. */
     void addTo(Map<String, Object> release, List<String> features) {
         if (!usedByBudget.isEmpty()) {
             release.put("used", usedByBudget);
         }
         if (!backoff.isEmpty()) {
             release.put("backoff", backoff);
+            // "deliberate" says that the program itself asks for the backoff. Without that field, only a semaphore with
+            // a budget or with backoff_max backs off.
             if (features.contains("deliberate")) {
                 release.put("deliberate", true);
             }
