@@ -24,6 +24,8 @@ type Admission struct {
 	budgets map[string]client.Balance
 	// paid is what the request has paid for this admission. With byHandler, it includes what earlier Handlers charged.
 	paid map[string]int64
+	// rate is the last rate at which the request has asked the server to charge this user.
+	rate string
 	// permit is nil for a call that has neither a concurrency nor a cost to settle.
 	permit *permit
 	// correction is by how much a policy or Settle has changed the cost. It is guarded by permit.mu.

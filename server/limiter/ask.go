@@ -40,16 +40,18 @@ func (a *Admission) decide(ctx context.Context, user string, call Call) (err err
 	request := l.requestFor(call)
 	a.paid = request.Cost
 	needsPermit := l.options.Concurrency > 0 || call.Cost != 0
-	if a.findEarlier(func(*Admission) bool { return true }) == nil {
+	if last := a.findEarlier(func(*Admission) bool { return true }); last == nil {
 		err = a.pay(request, needsPermit)
 	} else {
-		err = a.payAgain(request, needsPermit)
+		a.rate = last.rate
+		err = a.payAgain(request, call.Rate, needsPermit)
 	}
 	a.ctx = context.WithValue(a.ctx, admissionKey{}, a)
 	return err
 }
 
 func (a *Admission) pay(request client.Request, needsPermit bool) error {
+	a.rate = request.Rate
 	if needsPermit {
 		return a.acquire(request)
 	}

@@ -16,9 +16,12 @@ import (
 	"github.com/permitd/permitd/server/internal/limiting"
 )
 
-// payAgain is pay for a request that has an earlier admission of the same limiter and user.
-func (a *Admission) payAgain(request client.Request, needsPermit bool) error {
-	err := a.payTheRest(request, needsPermit)
+var errSecondRate = errors.New(
+	"this request was admitted at another rate: pass the rate in the first call, or use a second limiter")
+
+// payAgain is pay for a request that has an earlier admission of the same limiter and user. ownRate is the Call's rate.
+func (a *Admission) payAgain(request client.Request, ownRate string, needsPermit bool) error {
+	err := a.payTheRest(request, ownRate, needsPermit)
 	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CauseBudget {
 		return err
 	}
@@ -30,7 +33,7 @@ func (a *Admission) payAgain(request client.Request, needsPermit bool) error {
 	return err
 }
 
-func (a *Admission) payTheRest(request client.Request, needsPermit bool) error {
+func (a *Admission) payTheRest(request client.Request, ownRate string, needsPermit bool) error {
 	isPaid := false
 	if last := a.findEarlier(func(e *Admission) bool { return a.byHandler && e.byHandler }); last != nil {
 		a.budgets = last.budgets
@@ -40,25 +43,38 @@ func (a *Admission) payTheRest(request client.Request, needsPermit bool) error {
 	holder := a.findEarlier(func(e *Admission) bool { return e.permit != nil && e.permit.join() })
 	switch {
 	case holder == nil && isPaid && !needsPermit:
-		return nil
+		return a.checkRate(ownRate)
 	case holder == nil:
 		return a.pay(request, needsPermit)
-	case isPaid || holder.permit.lease == nil:
+	case isPaid || a.limiter.options.Concurrency > 0:
+		a.permit = holder.permit
+		if err := a.checkRate(ownRate); err != nil || isPaid {
+			return err
+		}
+		return a.payAtRelease(request)
+	case holder.permit.lease == nil:
 		a.permit = holder.permit
 		return nil
 	}
 
 	// Without a concurrency, any number of requests could owe the same balance. So owing is only for a template's limit.
-	if a.limiter.options.Concurrency == 0 {
-		request.Wait = client.NoWait
-		err := a.pay(request, needsPermit)
-		if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CausePermits {
-			holder.permit.leave()
-			return err
-		}
+	// Even an attempt that finds no permit replaces the user's rate.
+	request.Wait = client.NoWait
+	err := a.pay(request, needsPermit)
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Cause != client.CausePermits {
+		holder.permit.leave()
+		return err
 	}
 	a.permit = holder.permit
 	return a.payAtRelease(request)
+}
+
+// checkRate fails if a call that the server does not charge has a rate of its own, which would have no effect.
+func (a *Admission) checkRate(ownRate string) error {
+	if ownRate != "" && ownRate != a.rate {
+		return errSecondRate
+	}
+	return nil
 }
 
 // findEarlier returns the request's latest admission for the same limiter and user that is not released and that
@@ -75,7 +91,7 @@ func (a *Admission) findEarlier(matches func(*Admission) bool) *Admission {
 // payAtRelease adds a cost to the lease that the request holds, if the user's balances cover it.
 func (a *Admission) payAtRelease(request client.Request) error {
 	l, p := a.limiter, a.permit
-	if len(p.lease.Budgets) == 0 {
+	if p.lease == nil || len(p.lease.Budgets) == 0 {
 		return nil
 	}
 	peek := request

@@ -21,12 +21,14 @@ import {
 /**
  * @typedef {object} Call It is what a middleware or an admit asks for.
  * @property {Request & {cost?: Amounts}} request has the limiter's options and those of the call.
+ * @property {string} [ownRate] is the rate that the call itself names.
  * @property {boolean} isEstimate says that the call's cost is a number, which the program can settle.
  */
 
 /**
  * @typedef {object} Charge It is what a request has paid for one admission.
  * @property {string} semaphore
+ * @property {string} [rate] is the rate at which the request was admitted.
  * @property {Amounts} cost changes when the program settles.
  * @property {Hold} [hold] is present if the admission can be settled.
  * @property {api.Admission} admission
@@ -181,7 +183,8 @@ export class Limiter {
     const isEstimate = hasResponse && typeof overrides.cost === "number"
     if (isEstimate) traceHandlers()
     const {cost, ...request} = {...this.#defaults, ...overrides}
-    return {request: cost === undefined ? request : {...request, cost: amountsOf(cost)}, isEstimate}
+    const ownRate = overrides.rate
+    return {request: cost === undefined ? request : {...request, cost: amountsOf(cost)}, ownRate, isEstimate}
   }
 
   /**
@@ -205,15 +208,19 @@ export class Limiter {
    * @param {any} reply
    * @returns {Promise<Charge>}
    */
-  async #admitAgain(earlier, {request, isEstimate}, reply) {
+  async #admitAgain(earlier, call, reply) {
+    const {request, isEstimate} = call
     /** @type {Amounts} */
     const cost = {}
     for (const name of Object.keys({...earlier.cost, ...request.cost})) {
       cost[name] = Math.max(0, amountIn(request.cost, name) - amountIn(earlier.cost, name))
     }
     const lacksLease = (this.#concurrency || isEstimate) && !earlier.hold
-    if (!lacksLease && Object.values(cost).every(amount => amount === 0)) return earlier
-    const charge = await this.#admit(earlier.semaphore, {request: {...request, cost}, isEstimate}, reply)
+    if (!lacksLease && Object.values(cost).every(amount => amount === 0)) {
+      checkRate(call, earlier.rate)
+      return earlier
+    }
+    const charge = await this.#admit(earlier.semaphore, {...call, request: {...request, cost}}, reply)
     for (const name in cost) charge.cost[name] = (charge.cost[name] ?? 0) + (earlier.cost[name] ?? 0)
     return charge
   }
@@ -249,8 +256,10 @@ export class Limiter {
     const hold = exchange.holdOf(semaphore)
     let charge
     if (!hold) charge = await this.#pay(semaphore, call, exchange)
-    else if (this.#concurrency) charge = await this.#owe(hold, call)
-    else {
+    else if (this.#concurrency) {
+      checkRate(call, hold.rate)
+      charge = await this.#owe(hold, call)
+    } else {
       // Any number of a user's requests could owe the same balance, so owing is only for a template's limit.
       charge = await this.#pay(semaphore, {...call, request: {...call.request, wait: 0}}, exchange).catch(error => {
         if (error.cause?.cause !== "permits") throw error
@@ -283,7 +292,7 @@ export class Limiter {
     const charge = this.#chargeOf(semaphore, call, grant)
     if (type === "consume") return charge
     const lease = /** @type {Lease | undefined} */ (grant)
-    charge.hold = new Hold(semaphore, lease, charge.cost, await this.#backend.countRunning(semaphore, Boolean(lease)))
+    charge.hold = new Hold(charge, lease, await this.#backend.countRunning(semaphore, Boolean(lease)))
     if (lease && this.#concurrency) exchange.cutOffAtLossOf(lease)
     exchange.keep(charge.hold)
     return charge
@@ -311,7 +320,8 @@ export class Limiter {
       throw new Refused(429, headersOf(hold.budgetsAfter(budgets, {}), retryAfter))
     }
     if (names.length > 0) for (const [name, amount] of Object.entries(checkedUsage(cost))) hold.owe(name, amount)
-    return {semaphore, cost, hold, admission: {headers: headersOf(left), settle: refuseToSettle}}
+    const rate = this.#concurrency ? hold.rate : request.rate
+    return {semaphore, rate, cost, hold, admission: {headers: headersOf(left), settle: refuseToSettle}}
   }
 
   /**
@@ -327,8 +337,20 @@ export class Limiter {
     /** @type {Amounts} A grant has the cost by budget, and a policy may have changed it. */
     const cost = {...call.request.cost}
     for (const budget in grant?.cost) cost[costNameOf(budget, grant.budgets)] = grant.cost[budget]
-    return {semaphore, cost, admission: {headers: headersOf(grant ? enforcedIn(grant) : {}), settle: refuseToSettle}}
+    const admission = {headers: headersOf(grant ? enforcedIn(grant) : {}), settle: refuseToSettle}
+    return {semaphore, rate: call.request.rate, cost, admission}
   }
+}
+
+/**
+ * Throws if a call that permitd does not charge has a rate of its own, which would have no effect.
+ * @param {Call} call
+ * @param {string | undefined} rate is the rate at which the request was admitted.
+ */
+function checkRate({ownRate}, rate) {
+  if (!ownRate || ownRate === rate) return
+  const advice = "pass the rate in the first call, or use a second limiter"
+  throw new TypeError(`this request was admitted at another rate: ${advice}`)
 }
 
 function refuseToSettle() {

@@ -389,6 +389,54 @@ func keepAPolicysCost(s *site) {
 	s.wantLeftAfterRelease("ben", 970)
 }
 
+// A rate that the server never gets would limit nothing.
+func chargeOrRefuseAFurtherRate(s *site) {
+	const plan, byAdmit, byMiddleware = "10/365d", true, false
+	meetTwice := func(user string, first, second options, explicit bool) *call {
+		o := s.order(user)
+		o.Earlier, o.Call, o.Explicit = []meeting{{User: user, Call: first}}, second, explicit
+		return s.send(1, o)
+	}
+	none, planned := options{}, options{Rate: plan}
+	checkBesideAPermit := func(limiterRate string) {
+		s.useLimiter(options{Rate: limiterRate, Concurrency: 1, FailOpen: true})
+		for _, explicit := range []bool{byAdmit, byMiddleware} {
+			meetTwice(fmt.Sprint("anna", explicit), none, planned, explicit).want(http.StatusInternalServerError)
+			meetTwice(fmt.Sprint("ben", explicit), planned, planned, explicit).want(http.StatusOK)
+			meetTwice(fmt.Sprint("carl", explicit), planned, none, explicit).want(http.StatusOK)
+			meetTwice(fmt.Sprint("dora", explicit), none, options{Rate: limiterRate}, explicit).want(http.StatusOK)
+		}
+	}
+	for _, limiterRate := range []string{"", thousand} {
+		checkBesideAPermit(limiterRate)
+		s.awaitPermits(fmt.Sprint("anna", byAdmit), idle)
+	}
+
+	// Without a concurrency the server gets the rate, even if the request holds a template's only permit.
+	for _, limit := range []int{1, 2} {
+		s.useLimiter(options{Rate: thousand})
+		s.putTemplate(client.Definition{Limit: limit})
+		headers := meetTwice("anna", options{Cost: 5}, options{Rate: plan, Cost: 3}, byAdmit).want(http.StatusOK)
+		s.wantHeader(headers, "RateLimit-Policy", `"requests";q=10;`)
+		s.wantLeftAfterRelease("anna", 7)
+	}
+
+	// A second middleware asks the server only if its cost is higher.
+	s.useLimiter(options{Rate: thousand})
+	if s.framework.hasMiddleware {
+		meetTwice("anna", none, planned, byMiddleware).want(http.StatusInternalServerError)
+	}
+	meetTwice("ben", planned, planned, byMiddleware).want(http.StatusOK)
+	headers := meetTwice("carl", none, options{Rate: plan, Cost: requestsOf(2)}, byMiddleware).want(http.StatusOK)
+	s.wantHeader(headers, "RateLimit-Policy", `"requests";q=10;`)
+
+	// An outage neither hides the mistake nor makes one of a correct call.
+	s.server.Kill()
+	checkBesideAPermit(thousand)
+	s.useLimiter(options{Rate: thousand, FailOpen: true})
+	meetTwice("anna", options{Cost: 5}, planned, byAdmit).want(http.StatusOK)
+}
+
 func hideUsersFromMetrics(s *site) {
 	const user = "anna@example.com"
 	for _, o := range []options{{Rate: thousand}, {Concurrency: 2}, {Rate: thousand, Concurrency: 2}} {

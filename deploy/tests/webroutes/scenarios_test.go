@@ -40,6 +40,7 @@ var scenarios = []struct {
 	{name: "a further admit is checked and settled", run: settleAFurtherAdmit},
 	{name: "a further meeting pays the cost that each budget counts", run: payWhatBudgetsCount},
 	{name: "a further admit keeps a policy's cost", run: keepAPolicysCost},
+	{name: "a further rate is charged or refused", run: chargeOrRefuseAFurtherRate},
 	{name: "no user becomes a label", run: hideUsersFromMetrics},
 	{name: "an outage reaches balances, reset and settle", run: answerCallsInAnOutage},
 	{name: "a stream holds its permit", run: holdDuringAStream},

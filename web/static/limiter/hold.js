@@ -22,15 +22,15 @@ export class Hold {
   #onEnd
 
   /**
-   * @param {string} semaphore
+   * @param {{semaphore: string, rate?: string, cost: Amounts}} charge is what the request has paid for the lease.
    * @param {Lease | undefined} lease is undefined if the request has passed in an outage.
-   * @param {Amounts} paid is the lease's cost.
    * @param {() => void} [onEnd]
    */
-  constructor(semaphore, lease, paid, onEnd) {
+  constructor({semaphore, rate, cost}, lease, onEnd) {
     this.semaphore = semaphore
+    this.rate = rate
     this.lease = lease
-    this.#paid = {...paid}
+    this.#paid = {...cost}
     this.#onEnd = onEnd
   }
 

@@ -68,7 +68,9 @@ class Admission(Generic[LeaseT]):
 class Permit(Generic[LeaseT]):
     """One request's hold on one semaphore, which all its calls of admit share."""
 
-    def __init__(self) -> None:
+    def __init__(self, rate: str | None = None) -> None:
+        # rate is that of the first call of admit.
+        self.rate = rate
         # is_granted is false while the first call of admit awaits its answer.
         self.is_granted = False
         # lease stays None if the request has passed in an outage.

@@ -61,6 +61,7 @@ LIMITERS_MAX = 1000
 
 NO_LIMIT = 'a limiter takes no limit: use rate="100/m" for requests over time, or concurrency=2 for requests at once'
 NO_BUDGET = "limits nothing, because it finds no budget and has no concurrency"
+SECOND_RATE = "this request was admitted at another rate: pass the rate in the first call, or use a second limiter"
 NO_MIDDLEWARE = (
     "a limiter with concurrency holds its permit until the response has ended, but no response is in progress here: "
     f"call admit in a route, and add the middleware: {ADD_MIDDLEWARE}"
@@ -250,23 +251,26 @@ class _BaseLimiter(Generic[LeaseT]):
             return Admission({}, None, ignore_settlement)
         channel = self._client._channel(asyncio.get_running_loop())
         if asked.type == "acquire" or response.permits:
-            is_estimate = _is_number(overrides.get("cost"))
-            admission = await self._decide_with_permits(channel, asked, response, is_estimate)
+            admission = await self._decide_with_permits(channel, asked, response, overrides)
         else:
             admission = self._accept_consume(await self._ask_server(channel, asked, response))
         response.headers.update(admission.headers)
         return admission
 
     async def _decide_with_permits(
-        self, channel: Channel, asked: Asked, response: Response, is_estimate: bool
+        self, channel: Channel, asked: Asked, response: Response, overrides: CallOptions
     ) -> Admission[LeaseT]:
         """Decides a call that takes a permit, or whose request may hold the semaphore's permit already."""
         key = channel.scope, asked.semaphore
-        permit: Permit[LeaseT] = Permit()
+        is_estimate = _is_number(overrides.get("cost"))
+        permit: Permit[LeaseT] = Permit(asked.message.get("rate"))
         while (held := response.permits.setdefault(key, permit)) is not permit:
             if held.is_released():
                 response.permits.pop(key, None)
             elif held.is_granted:
+                # With a concurrency the held lease pays, so another rate would have no effect.
+                if self._concurrency and overrides.get("rate", held.rate) != held.rate:
+                    raise ValueError(SECOND_RATE)
                 return await self._admit_again(channel, asked, response, held, is_estimate)
             else:  # Another task of this request is asking for the permit.
                 await sleep(POLL_EVERY)
