@@ -22,7 +22,8 @@ func TestSimulationOfAlternatingLimits(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		w := newWorkload(t)
 		if random.oneIn(2) { // The limit is then an addition, for some of the names or for all.
-			w.define(pick(random, "search/*", "search/a*"), Definition{Limits: &Limits{Budgets: rate(1000, time.Second, 1000)}})
+			pattern := pick(random, "search/*", "search/a*")
+			w.define(pattern, Definition{Limits: &Limits{Budgets: rate(1000, time.Second, 1000)}})
 		}
 		users := []*limiterName{{name: "search/anna"}, {name: "search/alex"}, {name: "search/ben"}}
 		for range 500 {

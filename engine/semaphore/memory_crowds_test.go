@@ -143,6 +143,18 @@ func TestAQuickRateRefusesNoVisitorOfALongCrowd(t *testing.T) {
 	}
 }
 
+// A name with 10/s;3/h stays for 20 minutes after one call, so it may not overflow as one with only 10/s does.
+func TestAListOfRatesIsQuickOnlyIfAllOfThemAre(t *testing.T) {
+	for longer, want := range map[Budget]int{threeAnHour: 0, {Amount: 6000, Per: time.Hour}: 5} {
+		w := newWorkload(t)
+		w.visit("api/crowd", 600, naming(threeAnHour))
+
+		got := w.visit("api/", 5, naming(tenASecond), func(a *Acquire) { a.LongerRates = []Budget{longer} })
+
+		w.expectGrants("new names with "+rateText(longer), got, want)
+	}
+}
+
 func TestTheMemoryOfForgottenNamesIsBounded(t *testing.T) {
 	var names recentNames
 	for i := range 1000 {

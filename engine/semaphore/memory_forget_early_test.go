@@ -156,35 +156,31 @@ func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
 	}
 }
 
-// A lease of three names expires. Their rates refill at once, so only the awaited report keeps the names.
+// Beside a crowd, a name with a quick rate leaves a second after it has refilled. A lease of three such names expires,
+// and only its awaited report keeps them.
 func TestAllNamesOfAnExpiredLeaseAreKeptForItsReport(t *testing.T) {
-	for _, failover := range []bool{false, true} {
-		t.Run(fmt.Sprint("failover=", failover), func(t *testing.T) {
-			w := newWorkloadWithRoomFor(t, 6)
-			var wants []Want
-			for i, name := range []string{"a", "b", "c"} {
-				w.consumeAt(name, "anna", 0, namingLimit(3), naming(quickRate))
-				wants = append(wants, Want{Semaphore: name, Permits: i + 1})
-			}
-			lease := w.consumeAt("a", "anna", 0, asLease, func(a *Acquire) { a.Wants, a.TTL = wants, time.Second }).Granted
-			w.run(2 * time.Second)
-			if failover {
-				w.failover()
-			}
+	w := newWorkload(t)
+	w.visit("api/crowd", 600, naming(threeAnHour))
+	request := Acquire{TTL: time.Second, Holder: Holder{Principal: shop}}
+	for i, name := range []string{"api/a", "api/b", "api/c"} {
+		w.consumeAt(name, shop, 0, naming(quickRate))
+		request.Wants = append(request.Wants, Want{Semaphore: name, Permits: i + 1})
+	}
+	lease := w.acquireNow(request).Granted
+	w.run(EndedKept)
 
-			w.useLocks("anna", "d", "e", "f", "g", "h", "i")
-			w.expectNames("a", "b", "c", "g", "h", "i")
+	_, err := w.state.ReleaseWith(w.now, Ref{ID: lease.ID}, 0, Usage{Used: map[string]int64{rateBudget: 401}})
 
-			used := map[string]int64{rateBudget: 401}
-			if _, err := w.state.ReleaseWith(w.now, Ref{ID: lease.ID}, 0, Usage{Used: used}); !errors.Is(err, ErrExpired) {
-				t.Fatalf("the late release got %v, want %v", err, ErrExpired)
-			}
-			for _, want := range wants {
-				if got := w.state.Preview(w.now, want.Semaphore).Status.Detail.Budgets[0].Balance; got != 600 {
-					t.Errorf("%s has the balance %d after the report, want 600", want.Semaphore, got)
-				}
-			}
-		})
+	if !errors.Is(err, ErrExpired) {
+		t.Fatalf("the late release got %v, want %v", err, ErrExpired)
+	}
+	for _, want := range request.Wants {
+		sem, err := w.state.Semaphore(w.now, want.Semaphore)
+		if err != nil {
+			t.Error(err)
+		} else if got := sem.Status.Detail.Budgets[0].Balance; got != 600 {
+			t.Errorf("%s has the balance %d after the report, want 600", want.Semaphore, got)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package semaphore
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 )
@@ -25,5 +26,20 @@ func TestRequestsBetweenPollsCountAgainstTheMemoryOfTheirUser(t *testing.T) {
 	}
 	if least, most := limit/(2*requestBytes), limit/requestBytes; admitted < least || admitted > most {
 		t.Errorf("%d pollers were admitted, want %d to %d", admitted, least, most)
+	}
+}
+
+// The token of anna still allows db, but no longer gpu. So she could not collect a lease of both.
+func TestAPollerLeavesIfItsTokenLacksAnyOfItsSemaphores(t *testing.T) {
+	t.Parallel()
+	w := newScriptRunner()
+	w.do(t, "put db limit=1", "put gpu limit=1", "put disk limit=1", "h: acquire db",
+		"a: acquire db gpu disk key=a stay=10s by=anna", "b: acquire db disk key=b stay=10s by=anna")
+	w.CheckSponsors(func(_ string, semaphores []string) bool { return !slices.Contains(semaphores, "gpu") })
+
+	got := w.do(t, "release h")
+
+	if want := "released, 0 held\nh ended: released \ngranted b db[0] disk[0] for 10s, uncollected\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

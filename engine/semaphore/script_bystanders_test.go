@@ -78,7 +78,8 @@ func (w *twinWithBystanders) addBystanders(a *Acquire) {
 // bystander declares a bystander unless it exists, and returns a Want of it.
 func (w *twinWithBystanders) bystander(name string, permits int) Want {
 	if _, exists := w.semaphores.Get(name); !exists {
-		d := Definition{Limit: 9999, TTL: TTLMaxMax, TTLMax: TTLMaxMax, Limits: &Limits{BackoffMax: new(time.Duration(0))}}
+		noBackoff := &Limits{BackoffMax: new(time.Duration(0))}
+		d := Definition{Limit: 9999, TTL: TTLMaxMax, TTLMax: TTLMaxMax, Limits: noBackoff}
 		failOnPutError(w.t)(w.Put(w.now, time.Time{}, name, d, Condition{}, ""))
 	}
 	return Want{Semaphore: name, Permits: permits}

@@ -228,9 +228,9 @@ func TestEstimatesAreHonest(t *testing.T) {
 	}
 }
 
-// acme has had a costly call, so its tag is 10 s ahead, and its next call waits. Nothing else happens to acme, while
-// one-time tenants keep the budget short. Their grants alone must move acme forward.
-func TestATenantThatOnlyWaitsIsNotStarvedByNewTenants(t *testing.T) {
+// Three tenants have had a costly call, so their tags are 10 s ahead, and their next calls wait. Nothing else happens
+// to them, while one-time tenants keep the budget short. Their grants alone must move all three forward together.
+func TestTenantsThatOnlyWaitAreNotStarvedByNewTenants(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
 	w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{Budgets: rate(100, time.Second, 1000)}})
@@ -245,11 +245,17 @@ func TestATenantThatOnlyWaitsIsNotStarvedByNewTenants(t *testing.T) {
 	}
 	w.run(time.Minute)
 
-	w.submit(client{name: "acme", cost: 1000}, 2)
+	regulars := []string{"acme", "beta", "gamma"}
+	for _, name := range regulars {
+		w.submit(client{name: name, cost: 1000}, 2)
+	}
 	w.run(5 * time.Minute)
 
-	served := slices.DeleteFunc(w.grants, func(g loggedGrant) bool { return g.client != "acme" })
-	if len(served) != 2 {
-		t.Errorf("acme got %d grants beside %d visitors, want 2", len(served), visitors)
+	served := slices.DeleteFunc(w.grants, func(g loggedGrant) bool { return !slices.Contains(regulars, g.client) })
+	if len(served) != 6 {
+		t.Fatalf("the regular tenants got the grants %v beside %d visitors, want 6", served, visitors)
+	}
+	if took := served[5].at - served[3].at; took > 30*time.Second { // Each of these calls takes 10 s of refill.
+		t.Errorf("their second calls were granted within %v, want at most 30s", took)
 	}
 }

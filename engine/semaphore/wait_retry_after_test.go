@@ -28,6 +28,8 @@ type crowd struct {
 	stay time.Duration
 	// shareMax caps the tenant that all callers belong to.
 	shareMax int
+	// permits is how many permits each caller asks for. Default: 1.
+	permits int
 }
 
 // A retryStyle turns a refusal into the time that a caller sleeps.
@@ -124,7 +126,8 @@ func (r *crowdRun) after(delay time.Duration, run func()) {
 }
 
 func (r *crowdRun) ask(caller int) {
-	a := Acquire{ID: fmt.Sprint(len(r.callerOf)), Wants: []Want{{Semaphore: "db", Permits: 1}}, TTL: 10 * time.Minute}
+	want := Want{Semaphore: "db", Permits: max(1, r.permits)}
+	a := Acquire{ID: fmt.Sprint(len(r.callerOf)), Wants: []Want{want}, TTL: 10 * time.Minute}
 	if caller < r.waiters {
 		a.Wait = time.Hour
 	} else if r.stay > 0 {
@@ -179,6 +182,7 @@ func TestACrowdThatObeysFinishesSoonAndIsRefusedNoMoreOften(t *testing.T) {
 		{crowd{name: "jobs that vary", limit: 1, callers: 32, hold: hold, varies: true}, 8 * time.Second},
 		{crowd{name: "jobs of a second", limit: 1, callers: 32, hold: time.Second}, time.Minute},
 		{crowd{name: "ten permits", limit: 10, callers: 200, hold: hold}, 2 * time.Second},
+		{crowd{name: "jobs of three permits", limit: 30, permits: 3, callers: 200, hold: hold}, 2 * time.Second},
 		{crowd{name: "a tenant at its cap", limit: 100, shareMax: 1, callers: 32, hold: hold}, 3 * time.Second},
 		{crowd{name: "pollers", limit: 1, callers: 32, hold: hold, stay: time.Minute}, 3 * time.Second},
 		{crowd{name: "steady arrivals", limit: 1, callers: 900, hold: hold, arrival: time.Minute}, 75 * time.Second},
@@ -211,6 +215,7 @@ func TestACrowdThatCannotWinIsSoonToldToWaitLong(t *testing.T) {
 	const hold = 50 * time.Millisecond
 	for _, c := range []crowd{
 		{name: "holders ask again immediately", limit: 10, callers: 100, hold: hold, endless: true},
+		{name: "holders of several permits", limit: 12, permits: 3, callers: 100, hold: hold, endless: true},
 		{name: "holders that vary", limit: 1, callers: 32, hold: hold, endless: true, varies: true},
 		{name: "waiters take every permit", limit: 4, callers: 100, hold: hold, waiters: 8, arrival: time.Second},
 		{name: "a tenant at its cap", limit: 100, shareMax: 1, callers: 32, hold: hold, endless: true},
@@ -256,7 +261,10 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 		},
 		{
 			"a tenant at its cap, beside another",
-			[]string{"put db limit=9 share_by=user share_max=2", "a: acquire db=2", "b: acquire db=2 by=ben", "c: acquire db=2"},
+			[]string{
+				"put db limit=9 share_by=user share_max=2",
+				"a: acquire db=2", "b: acquire db=2 by=ben", "c: acquire db=2",
+			},
 			two, advice{250 * ms, 5000 * ms},
 		},
 		{"min_hold", []string{"put db limit=1 min_hold=1s", "a: acquire db"}, try, advice{5000 * ms, 0}},
