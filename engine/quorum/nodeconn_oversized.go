@@ -1,11 +1,15 @@
 package quorum
 
 // A node applies a batch all at once, so a batch cannot be split. Say an operator refills 20,000 balances, and that
-// batch needs 4 s on the link. Each write of it times out, and no later batch can pass it. A reload comes in parts, so
-// it gets the node past that batch.
+// batch needs 4 s on the link. Each write of it times out, and no later batch can pass it. The way out is a reload,
+// which replaces the node's state with the leader's whole state. A reload comes in parts, so each write is small.
 //
 // But a reload doubles the node's data, and the node commits nothing meanwhile. So this file reserves it for a batch
-// that is oversized, which means that it exceeds the size limit that the nodeConn has learned.
+// that is oversized, which means that it exceeds the node's size limit (Record.WriteBytesMax). A node has such a limit
+// only while large writes to it have lately timed out or been dropped. Otherwise the limit is 0.
+//
+// A nodeConn is this server's connection to one node. It asks needsReloadFor before each write, and afterwards reports
+// the outcome to noteFailure or noteSuccess.
 
 // oversizedTries is how many writes of an oversized batch must fail before a reload. One failure proves nothing,
 // because a brief stall of the node also lowers the limit.
@@ -35,8 +39,8 @@ func (o *oversizedWrites) noteSuccess(b batch, limit int) {
 }
 
 // needsReloadFor reports whether a reload must replace the write of next, which is the first batch that the node lacks.
-// It forgets the failures if their batch has arrived after all, or the limit has ended. The caller must hold
-// Server.mu.
+// It forgets the failures if their batch has arrived after all, or if the node has no size limit any more. The caller
+// must hold Server.mu.
 func (nc *nodeConn) needsReloadFor(next batch, limit int) bool {
 	if nc.oversized.failures == 0 {
 		return false

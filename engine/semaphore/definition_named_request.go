@@ -5,10 +5,18 @@ import (
 	"slices"
 )
 
-// This file lets a new request add its limit and its rates to an operator's definition (definition_named.go). As in
-// request_semaphores.go, all checks come first, so a request that fails adds nothing.
+// Say an operator's template r* has only a rate, and a request for report names the limit 1. The caller relies on that
+// lock, so report gets the limit 1 as an addition to the operator's definition (definition_named.go). A semaphore
+// "takes" a limit or rates if its operator has left them to requests in this way.
+//
+// This file makes the additions of a new request, in two steps. checkAdditions finds out whether the request could be
+// served with them, and applyAdditions makes them. All checks come first, so a request that fails adds nothing.
+//
+// Throughout, a is a new request, r is one that is known already, and sem.named() is the limit and the rates that
+// earlier requests have given sem.
 
-// nameTakesLimit is semaphore.takesLimit for a name that may not exist, or may lag behind the templates.
+// nameTakesLimit reports whether an operator has defined a name without a limit. The templates decide if the semaphore
+// does not exist, or has not caught up with their last change.
 func (s *State) nameTakesLimit(name string) bool {
 	if sem, ok := s.semaphores.Get(name); ok && (sem.declared || sem.generation == s.templates.generation) {
 		return sem.takesLimit()
@@ -18,7 +26,8 @@ func (s *State) nameTakesLimit(name string) bool {
 }
 
 // addsLimit reports whether the limit of a is meant for sem, because an operator has defined sem without one. One limit
-// covers all semaphores of a request. So if any other kind of name is among them, the limit is meant for that.
+// covers all semaphores of a request. Say a asks for report and db with the limit 4, and db has a limit or is left to
+// requests to define. The 4 is then meant for db, and report gets no limit.
 func (s *State) addsLimit(sem *semaphore, a *Acquire) bool {
 	return isLimit(a.Limit) && sem.takesLimit() && !slices.ContainsFunc(a.Wants, func(other Want) bool {
 		return other.Semaphore != sem.name && !s.nameTakesLimit(other.Semaphore)
@@ -56,7 +65,13 @@ func (sem *semaphore) mayAdd(a *Acquire) bool {
 }
 
 // checkAdditions returns an error if sem, which is a.Wants[i], could not serve a with the additions that a leaves it.
-// Call it only if mayAdd holds.
+// Call it only if mayAdd holds. It checks the limit, and then the rates:
+//
+//   - A limit that differs from the one added earlier is a mismatch, unless a comes from a web route's limiter of the
+//     user who has added that limit. If a may not replace the limit just now, the lower of the two counts.
+//   - The permits that a asks for must fit under the limit.
+//   - planRates returns the rates that sem would have after a, or nil if they stay. They must not be too many, and the
+//     cost of a must fit into their budgets.
 func (s *State) checkAdditions(sem *semaphore, a *Acquire, i int) *Error {
 	n := sem.named()
 	addsLimit := s.addsLimit(sem, a)
@@ -93,7 +108,8 @@ func (s *State) checkAdditions(sem *semaphore, a *Acquire, i int) *Error {
 	return cmp.Or(err, sem.checkAddedCost(budgetsOfRates(rates, &sem.def), cost))
 }
 
-// checkUnderLimit is checkServable for an added limit.
+// checkUnderLimit returns an error if the permits p could never be granted under an added limit. It asks a stand-in
+// for sem that has this limit.
 func (sem *semaphore) checkUnderLimit(limit int, p *Permits) *Error {
 	if p.Weight <= limit {
 		return nil
@@ -102,7 +118,8 @@ func (sem *semaphore) checkUnderLimit(limit int, p *Permits) *Error {
 	return limited.checkServable(p, false /* wantsSeveral */)
 }
 
-// checkAddedCost is checkAffordable and checkCostNames for the budgets of added rates.
+// checkAddedCost returns an error if cost exceeds what a budget of added rates can hold, or has a misspelt name. It
+// asks a stand-in for sem that has only these budgets.
 func (sem *semaphore) checkAddedCost(budgets map[string]Budget, cost map[string]int64) *Error {
 	if len(cost) == 0 {
 		return nil

@@ -12,6 +12,11 @@ import (
 // is called a candidate at the semaphore that it waits for. Here there are two subqueues. The head of "db and licence"
 // is a candidate at licence, and the head of "db" is the only candidate at db. Many similar subqueues can form a
 // bundle, which has one candidate for all of them (queue_bundle.go).
+//
+// Two more things split waiters into subqueues. A semaphore with Definition.ShareBy has a share for each tenant, and
+// each share has one subqueue. And a limit or a rate that requests have added to an operator's definition holds back
+// only the waiters that name such a thing. Those are a waiter's bonds (queue_additions.go). Without shares, waiters
+// with different bonds are in different subqueues.
 
 // subqueue has waiters that are served strictly in order: all of one share, or all for the same set of semaphores.
 type subqueue struct {
@@ -67,6 +72,7 @@ func (s *State) openSubqueue(r *request) *subqueue {
 	return s.subqueues[name]
 }
 
+// enterSubqueue adds the waiter r to its subqueue. While a subqueue has waiters, each of its semaphores lists it.
 func (s *State) enterSubqueue(r *request) {
 	sub := s.openSubqueue(r)
 	r.waiter.subqueue = sub
@@ -80,6 +86,8 @@ func (s *State) enterSubqueue(r *request) {
 	s.updateCandidate(sub)
 }
 
+// leaveSubqueue undoes enterSubqueue. If r stands aside, which lets other tenants spend a quota that is too low for r
+// (share_step_aside.go), that ends too.
 func (s *State) leaveSubqueue(r *request) {
 	sub := r.waiter.subqueue
 	r.waiter.subqueue = nil

@@ -18,8 +18,13 @@ import (
 // Invariant: each setting has the value that a person has decided last, by hand or by changing it in the file. A restart
 // and a SIGHUP decide nothing.
 //
-// So the cluster has a record of each entry. It says what each setting was in the last import, and which value the file
-// has last given it. If the server has another value, that was set by hand. The version of an entry is one of two kinds:
+// An entry is a semaphore, a template or a policy of the file, and its version is a hash of all its settings there. The
+// cluster has a record of each entry. For each setting, the record says what the file had in the last import (Read),
+// and which value an import has last applied (Given). If the server has another value than Given, that was set by hand.
+// In the example, Read and Given are 10 while the server has 2. The restart reads 10 again, so the 2 stays. The commit
+// reads 4, which differs from Read, so the 4 applies.
+//
+// When an entry is imported, its version is one of two kinds:
 //
 //   - It is a decision if the cluster has never had it, or if the running server has seen its file change to it. The
 //     settings that differ from the last import then replace even a change by hand.
@@ -75,6 +80,15 @@ type occasion struct {
 }
 
 // merge returns the record after an import of file, and the sorted paths at which the server keeps another value.
+//
+// It first finds out whether the version of file is a decision, and then goes through the settings. The file's value
+// applies in two cases:
+//
+//   - isDecided: a decision has changed this setting in the file, or the import overwrites everything.
+//   - isFromFile: the server still has what an import gave it, so no change by hand is lost.
+//
+// An import may stop between storing the record and changing the server. Replaced keeps the server's old value for that
+// case, so that the next import does not treat it as a change by hand.
 func (r record) merge(file fileEntry, server settings, on occasion) (next record, kept []string) {
 	version := file.version()
 	// Nothing shows whether the very first version of an entry is the newest one.
