@@ -260,9 +260,9 @@ func (r *reader) explainPermits(f *finding) {
 	leases := r.collectHolders(f, anyLease)
 	f.sayFull()
 	r.explainUncollected(f, leases)
-	f.blockingLease = r.waitingHolder(f, leases, f.sem.Definition.EnabledSlots())
-	if f.blockingLease != nil {
-		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
+	if lease, request := r.waitingHolder(f, leases, f.sem.Definition.EnabledSlots()); lease != nil {
+		f.blockingLease = lease
+		r.setNextWaiter(f, request)
 		return
 	}
 	r.offerRoom(f, leases, f.Permits[f.Semaphore])
@@ -281,9 +281,9 @@ func (r *reader) explainShareCap(f *finding) {
 		f.say("Its permits were released, but min_hold keeps each taken for %s after its grant.", durationText(d))
 	}
 	r.explainUncollected(f, leases)
-	f.blockingLease = r.waitingHolder(f, leases, f.ShareMax)
-	if f.blockingLease != nil {
-		r.setNextWaiter(f, r.nestedIn(f.blockingLease))
+	if lease, request := r.waitingHolder(f, leases, f.ShareMax); lease != nil {
+		f.blockingLease = lease
+		r.setNextWaiter(f, request)
 		return
 	}
 	overCap := f.share(f.Share).Permits + f.Permits[f.Semaphore] - f.ShareMax
@@ -333,21 +333,24 @@ func heldOf(l *engine.LeaseInfo, name string) engine.Permits {
 	return l.Permits[slices.IndexFunc(l.Permits, func(p engine.Permits) bool { return p.Semaphore == name })]
 }
 
-// waitingHolder returns the oldest lease whose holder is itself waiting, or nil if f's request would fit once all the
-// other holders have released. capacity is the number of enabled slots, or the tenant's cap. If that is 4 and waiting
-// holders have 3 permits, a request for 2 depends on them, and a request for 1 does not.
-func (r *reader) waitingHolder(f *finding, leases []*engine.LeaseInfo, capacity int) *engine.LeaseInfo {
-	var oldest *engine.LeaseInfo
+// waitingHolder returns the oldest lease whose holder is itself waiting, and the id of that holder's request. It
+// returns nil if f's request would fit once all the other holders have released. capacity is the number of enabled
+// slots, or the tenant's cap. If that is 4 and waiting holders have 3 permits, a request for 2 depends on them, and a
+// request for 1 does not.
+func (r *reader) waitingHolder(
+	f *finding, leases []*engine.LeaseInfo, capacity int,
+) (oldest *engine.LeaseInfo, request string) {
+	inside := r.requestsInside(leases)
 	for _, l := range slices.Backward(leases) {
-		if !l.Revoked && !l.Uncollected && r.nestedIn(l) != "" {
+		if !l.Revoked && !l.Uncollected && inside[l.ID] != "" {
 			oldest = l
 			capacity -= heldOf(l, f.Semaphore).Weight
 		}
 	}
-	if capacity >= f.Permits[f.Semaphore] {
-		return nil
+	if oldest == nil || capacity >= f.Permits[f.Semaphore] {
+		return nil, ""
 	}
-	return oldest
+	return oldest, inside[oldest.ID]
 }
 
 // share returns the status of a share of f's semaphore; zero if it is not listed.

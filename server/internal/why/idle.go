@@ -28,7 +28,9 @@ func (r *reader) describe(text string, foundWaiters bool) []string {
 	case foundWaiters:
 	case text == "":
 		return []string{"No request waits. If callers are refused, `permitd why NAME` says what a request for that semaphore would meet."}
-	case sem != nil: // A template such as * matches any text, so the text may still mean a holder.
+	case sem != nil && r.exists(text):
+		notes = append(notes, r.forecast(sem))
+	case sem != nil: // A template such as * matches any text, so an unused name may still mean a holder.
 		notes = append(notes, r.describeHeld(text), r.forecast(sem))
 	case observed == "":
 		notes = append(notes, cmp.Or(r.describeHeld(text), r.noMatch(text)))

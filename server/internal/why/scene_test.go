@@ -22,6 +22,7 @@ type scene struct {
 	now     time.Duration
 	asked   int // how many requests acquire has made
 	largest int // the length of the longest listing that Explain has read
+	listed  int // how many items Explain has read in all listings together
 
 	asker    *auth.Principal   // the token with which why asks
 	programs map[string]string // who really made each request, by its first id
@@ -32,25 +33,30 @@ func newScene(t *testing.T) *scene {
 	return &scene{T: t, state: semaphore.New(1000), now: time.Hour, asker: auth.Everyone, programs: map[string]string{}}
 }
 
+func (s *scene) noteListing(length int) {
+	s.largest = max(s.largest, length)
+	s.listed += length
+}
+
 func (s *scene) Semaphore(_ context.Context, name string) (engine.Semaphore, error) {
 	return s.state.Semaphore(s.now, name)
 }
 
 func (s *scene) Semaphores(_ context.Context, prefix, after string, count int) ([]engine.Semaphore, bool, error) {
 	list, more := s.state.Semaphores(s.now, prefix, after, count)
-	s.largest = max(s.largest, len(list))
+	s.noteListing(len(list))
 	return list, more, nil
 }
 
 func (s *scene) NamesWithWaiters(_ context.Context, after string, count int) ([]string, error) {
 	names := s.state.NamesWithWaiters(s.now, after, count)
-	s.largest = max(s.largest, len(names))
+	s.noteListing(len(names))
 	return names, nil
 }
 
 func (s *scene) Leases(_ context.Context, f engine.LeaseFilter) ([]engine.LeaseInfo, bool, error) {
 	list, more, err := s.state.Leases(s.now, f.Semaphore, f.Holder, f.OlderThan, f.After, f.Count)
-	s.largest = max(s.largest, len(list))
+	s.noteListing(len(list))
 	return list, more, err
 }
 
@@ -58,7 +64,7 @@ func (s *scene) WaitersAfter(
 	_ context.Context, name string, after engine.WaiterInfo, count int,
 ) ([]engine.WaiterInfo, error) {
 	list, err := s.state.WaitersAfter(s.now, name, after, count)
-	s.largest = max(s.largest, len(list))
+	s.noteListing(len(list))
 	return list, err
 }
 

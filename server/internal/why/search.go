@@ -130,7 +130,7 @@ func (r *reader) exists(name string) bool {
 
 // scan visits each waiter that the asker sees, once, and fills in nesting.
 func (r *reader) scan(visit func(*engine.WaiterInfo)) {
-	r.nesting = newNesting(r.leases(""))
+	r.nesting = &nesting{holders: map[string]map[program]bool{}}
 	left := searchMax
 	for after := ""; ; {
 		names, err := r.source.NamesWithWaiters(r.ctx, after, pageSize)
@@ -172,14 +172,6 @@ func (r *reader) scanQueue(name string, readMax int, visit func(*engine.WaiterIn
 		}
 		last = page[pageSize-1]
 	}
-}
-
-// nestedIn returns the id of a request with which the holder of a lease waits; "" if there is none.
-func (r *reader) nestedIn(l *engine.LeaseInfo) string {
-	if r.nesting == nil {
-		r.scan(func(*engine.WaiterInfo) {})
-	}
-	return r.nesting.requestInside(l)
 }
 
 // selection summarises the waiters that match a search text: either the exact matches, or the partial ones.

@@ -396,3 +396,32 @@ func TestAShellReadsEachArgumentOfACommandAsItWas(t *testing.T) {
 		t.Errorf("the shell printed %q, %v, want %q and no error", out, err, want)
 	}
 }
+
+// The holder of db waits for gpu, so that the chain has two steps. user/ann follows a template, and nobody waits for it.
+func TestAQuestionReadsNoIdleNameAndNoUnrelatedLease(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{"db", "id4", "third", "user/ann", "free"} {
+		listedBeside := func(others int) int {
+			s := newScene(t)
+			for _, name := range []string{"db", "gpu", "free"} {
+				s.put(name, engine.Definition{Limit: 1})
+			}
+			_, _, err := s.state.PutTemplate(s.now, time.Now(), "user/*", engine.Definition{Limit: 1}, engine.Condition{}, "")
+			s.must(nil, err)
+			s.acquire("first", "gpu")
+			s.acquire("second", "db")
+			s.acquire("second", "gpu")
+			s.acquire("third", "db")
+			s.acquire("fourth", "user/ann")
+			for i := range others {
+				s.put(fmt.Sprint("idle", i), engine.Definition{Limit: 1})
+				s.acquire("other", fmt.Sprint("user/", i))
+			}
+			s.why(text)
+			return s.listed
+		}
+		if few, many := listedBeside(1), listedBeside(300); many != few {
+			t.Errorf("why %s reads %d items beside 300 idle and 300 held names, want %d as beside one", text, many, few)
+		}
+	}
+}
