@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
@@ -107,19 +110,21 @@ const refillAllTimeout = 10 * time.Minute
 // refillAll fills each template and each semaphore that has budgets and that the token is for. It skips those that go
 // away meanwhile, and stops at any other error.
 func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client.Client) error {
-	done := map[string][]string{"templates": {}, "semaphores": {}}
+	var patterns []string
 	for t, err := range c.Templates(ctx) {
-		if err == nil && cli.HasBudgets(t.Definition) {
-			var filled client.Template
-			if filled, err = c.RefillTemplate(ctx, t.Pattern, client.Refill{}); isGone(err) {
-				continue
-			}
-			warnOfKeptSpent(cmd, t.Pattern, filled.KeptSpent)
-			done["templates"] = append(done["templates"], t.Pattern)
-		}
 		if err != nil {
 			return err
 		}
+		if cli.HasBudgets(t.Definition) {
+			patterns = append(patterns, t.Pattern)
+		}
+	}
+	templates, err := refillEach(cmd, patterns, func(pattern string) (*client.KeptSpent, error) {
+		filled, err := c.RefillTemplate(ctx, pattern, client.Refill{})
+		return filled.KeptSpent, err
+	})
+	if err != nil {
+		return err
 	}
 	var declared, others []string
 	for s, err := range c.BriefSemaphores(ctx, "") {
@@ -129,7 +134,7 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 		switch {
 		case err != nil:
 			return err
-		case !refillable || slices.Contains(done["templates"], s.Status.Template):
+		case !refillable || slices.Contains(templates, s.Status.Template):
 		case s.Declared:
 			declared = append(declared, s.Name)
 		default:
@@ -137,26 +142,72 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 		}
 	}
 	// The declared quotas must not wait for the names of 50,000 visitors.
-	for _, name := range slices.Concat(declared, others) {
-		if filled, err := c.Refill(ctx, name, client.Refill{}); err == nil {
-			warnOfKeptSpent(cmd, name, filled.KeptSpent)
-			done["semaphores"] = append(done["semaphores"], name)
-		} else if !isGone(err) {
-			return err
-		}
+	semaphores, err := refillEach(cmd, slices.Concat(declared, others), func(name string) (*client.KeptSpent, error) {
+		filled, err := c.Refill(ctx, name, client.Refill{})
+		return filled.KeptSpent, err
+	})
+	if err != nil {
+		return err
 	}
-	slices.Sort(done["semaphores"])
+	slices.Sort(semaphores)
 	out := cmd.OutOrStdout()
 	if r.JSON {
-		return cli.PrintJSON(out, done)
+		return cli.PrintJSON(out, map[string][]string{"templates": templates, "semaphores": semaphores})
 	}
-	for _, pattern := range done["templates"] {
+	for _, pattern := range templates {
 		fmt.Fprintln(out, "refilled the template", parse.Printable(pattern))
 	}
-	for _, name := range done["semaphores"] {
+	for _, name := range semaphores {
 		fmt.Fprintln(out, "refilled", parse.Printable(name))
 	}
 	return nil
+}
+
+// refillWorkers is how many refills are under way together, so that they share writes.
+const refillWorkers = 8
+
+// refillEach calls refill for each name, and returns the names that still exist. It makes several calls at the same
+// time until one is refused as too many, and from then on one by one.
+func refillEach(
+	cmd *cobra.Command, names []string, refill func(name string) (*client.KeptSpent, error),
+) (filled []string, failure error) {
+	type result struct {
+		isFinal bool
+		kept    *client.KeptSpent
+		err     error
+	}
+	results := make([]result, len(names))
+	var hasFailed atomic.Bool
+	var workers errgroup.Group
+	workers.SetLimit(refillWorkers)
+	for i := 0; i < len(names) && !hasFailed.Load(); i++ {
+		workers.Go(func() error {
+			kept, err := refill(names[i])
+			p, isProblem := errors.AsType[*client.Problem](err)
+			results[i] = result{isFinal: !isProblem || p.Status != http.StatusTooManyRequests, kept: kept, err: err}
+			if err != nil && !isGone(err) {
+				hasFailed.Store(true)
+			}
+			return nil
+		})
+	}
+	_ = workers.Wait() // The errors are in the results.
+	filled = []string{}
+	for i, r := range results {
+		if !r.isFinal && failure == nil {
+			r.kept, r.err = refill(names[i])
+		}
+		warnOfKeptSpent(cmd, names[i], r.kept)
+		if r.err == nil {
+			filled = append(filled, names[i])
+		} else if !isGone(r.err) {
+			failure = cmp.Or(failure, r.err)
+		}
+	}
+	if failure != nil {
+		return nil, failure
+	}
+	return filled, nil
 }
 
 // warnOfKeptSpent says why the refill of a semaphore or a template has left quotas below their amount. kept may be nil.

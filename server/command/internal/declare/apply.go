@@ -59,7 +59,7 @@ func (im *Importer) writeEntries(
 ) {
 	var failed []*definitionEntry
 	isConcurrent, hasGivenUp := true, false
-	for batch := range independentBatches(entries) {
+	for batch := range independentBatches(entries, isWrittenBefore) {
 		isConcurrent = isConcurrent && len(failed) == 0 && writeConcurrently(ctx, c, batch) == nil
 		for _, e := range batch {
 			if !e.applied && !hasGivenUp {

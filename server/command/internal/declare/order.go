@@ -45,29 +45,38 @@ func inWriteOrder(entries []*definitionEntry) []*definitionEntry {
 // batchMax is the most entries of a batch. A batch is reported when all of it is written.
 const batchMax = 128
 
-// independentBatches divides the result of inWriteOrder into batches whose entries may be written in any order.
-func independentBatches(entries []*definitionEntry) iter.Seq[[]*definitionEntry] {
-	return func(yield func([]*definitionEntry) bool) {
+// independentBatches divides the result of inWriteOrder or inRemovalOrder into batches whose items may be handled in
+// any order.
+func independentBatches[T any](items []*T, mustPrecede func(earlier, later *T) bool) iter.Seq[[]*T] {
+	return func(yield func([]*T) bool) {
 		start := 0
-		for i, e := range entries {
-			mustPrecede := func(earlier *definitionEntry) bool { return overrides(earlier.section, earlier.name, e.name) }
-			if i-start == batchMax || e.section == sectionTemplates && slices.ContainsFunc(entries[start:i], mustPrecede) {
-				if !yield(entries[start:i]) {
+		for i, item := range items {
+			precedesItem := func(earlier *T) bool { return mustPrecede(earlier, item) }
+			if i-start == batchMax || slices.ContainsFunc(items[start:i], precedesItem) {
+				if !yield(items[start:i]) {
 					return
 				}
 				start = i
 			}
 		}
-		yield(entries[start:])
+		yield(items[start:])
 	}
+}
+
+// isWrittenBefore is rule 1.
+func isWrittenBefore(a, b *definitionEntry) bool {
+	return b.section == sectionTemplates && overrides(a.section, a.name, b.name)
+}
+
+// isRemovedBefore is rule 3.
+func isRemovedBefore(a, b *removal) bool {
+	bothAreRemoved := a.skipReason == "" && b.skipReason == ""
+	return a.section == sectionTemplates && bothAreRemoved && overrides(b.section, b.name, a.name)
 }
 
 // inRemovalOrder applies rule 3.
 func inRemovalOrder(semaphores, templates []*removal) []*removal {
-	precedes := func(template, r *removal) bool {
-		return template.skipReason == "" && r.skipReason == "" && overrides(r.section, r.name, template.name)
-	}
-	return sortTopologically(slices.Concat(semaphores, templates), templates, precedes)
+	return sortTopologically(slices.Concat(semaphores, templates), templates, isRemovedBefore)
 }
 
 // sortTopologically returns items in their order, except that each comes after the templates that must precede it. So

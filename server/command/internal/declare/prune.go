@@ -5,10 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -24,6 +28,9 @@ type removal struct {
 	skipReason string
 	// successor is the template that covers the name after the removal, or nil if there is none.
 	successor *client.Template
+	// tried says that delete has run, and err is its result.
+	tried bool
+	err   error
 }
 
 // CheckNotEmpty refuses to prune by a file that would remove everything: a failed export, or another team's file.
@@ -124,46 +131,85 @@ func (im *Importer) planRemovals(
 	return removals, nil
 }
 
-// remove makes the removals, or in a dry run reports them.
+// remove makes the removals, or in a dry run reports them. Like writeEntries, it makes those of a batch at the same
+// time until any fails, and from then on one by one. After a failure, it only reports what it has removed already.
 func (im *Importer) remove(ctx context.Context, checker *bindingChecker, removals []*removal, pins pinPlan) error {
-	for _, r := range removals {
-		name := displayName(r.section, r.name)
-		successor := ""
-		if r.successor != nil {
-			successor = fmt.Sprintf(" → the template %s (limit %d)",
-				r.successor.Pattern, canonical(r.successor.Definition).Limit)
-		}
-		if r.skipReason == "" && !im.DryRun {
-			// Somebody else may have removed it meanwhile.
-			if err := r.delete(ctx, checker.client); isUnknownName(err) {
-				continue
-			} else if err != nil {
-				return fmt.Errorf("remove %s: %w", name, err)
+	isConcurrent := !im.DryRun
+	for batch := range independentBatches(removals, isRemovedBefore) {
+		isConcurrent = isConcurrent && deleteConcurrently(ctx, checker.client, batch) == nil
+		var failure error
+		for _, r := range batch {
+			if failure == nil || r.tried {
+				failure = cmp.Or(failure, im.finishRemoval(ctx, checker, r, pins))
 			}
 		}
-		switch {
-		case r.skipReason != "" && im.DryRun:
-			im.Report(fmt.Sprintf("would skip %s: %s", name, r.skipReason))
-		case r.skipReason != "":
-			im.Report(fmt.Sprintf("skipped %s: %s", name, r.skipReason))
-		case im.DryRun:
-			im.Report(fmt.Sprintf("would remove %s: %s%s", name, describeSettings(r.definition), successor))
-		default:
-			im.Report("removed " + name + successor)
+		if failure != nil {
+			return failure
 		}
-		if r.skipReason != "" {
-			if err := im.settlePins(ctx, checker, r, pins); err != nil {
-				return fmt.Errorf("unpin %s: %w", name, err)
-			}
+	}
+	return nil
+}
+
+// deleteConcurrently makes one attempt for each removal, and stops at the first error.
+func deleteConcurrently(ctx context.Context, c *client.Client, batch []*removal) error {
+	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
+	workers, untilFailure := errgroup.WithContext(ctx)
+	workers.SetLimit(prefetchWorkers)
+	for _, r := range batch {
+		if untilFailure.Err() != nil || r.skipReason != "" {
 			continue
 		}
-		if r.successor == nil {
-			im.Warn(fmt.Sprintf("once it is removed, a caller can create %s again, with a limit of its own", r.name))
-		}
-		after := cmp.Or(r.successor, &client.Template{}).Definition
-		im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
-		im.warnAll(lint.Lifted(r.name, r.definition, after))
+		workers.Go(func() error {
+			r.err = r.delete(ctx, c)
+			r.tried = problemOf(r.err).Status != http.StatusTooManyRequests
+			if isUnknownName(r.err) {
+				return nil
+			}
+			return r.err
+		})
 	}
+	return workers.Wait()
+}
+
+// finishRemoval deletes r unless that has been tried, and reports the result.
+func (im *Importer) finishRemoval(ctx context.Context, checker *bindingChecker, r *removal, pins pinPlan) error {
+	name := displayName(r.section, r.name)
+	if r.skipReason == "" && !im.DryRun && !r.tried {
+		r.err = r.delete(ctx, checker.client)
+	}
+	if isUnknownName(r.err) { // Somebody else has removed it meanwhile.
+		return nil
+	}
+	if r.err != nil {
+		return fmt.Errorf("remove %s: %w", name, r.err)
+	}
+	successor := ""
+	if r.successor != nil {
+		successor = fmt.Sprintf(" → the template %s (limit %d)",
+			r.successor.Pattern, canonical(r.successor.Definition).Limit)
+	}
+	switch {
+	case r.skipReason != "" && im.DryRun:
+		im.Report(fmt.Sprintf("would skip %s: %s", name, r.skipReason))
+	case r.skipReason != "":
+		im.Report(fmt.Sprintf("skipped %s: %s", name, r.skipReason))
+	case im.DryRun:
+		im.Report(fmt.Sprintf("would remove %s: %s%s", name, describeSettings(r.definition), successor))
+	default:
+		im.Report("removed " + name + successor)
+	}
+	if r.skipReason != "" {
+		if err := im.settlePins(ctx, checker, r, pins); err != nil {
+			return fmt.Errorf("unpin %s: %w", name, err)
+		}
+		return nil
+	}
+	if r.successor == nil {
+		im.Warn(fmt.Sprintf("once it is removed, a caller can create %s again, with a limit of its own", r.name))
+	}
+	after := cmp.Or(r.successor, &client.Template{}).Definition
+	im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
+	im.warnAll(lint.Lifted(r.name, r.definition, after))
 	return nil
 }
 
