@@ -39,6 +39,13 @@ func (e *Engine) Templates(ctx context.Context) ([]semaphore.Template, error) {
 	})
 }
 
+// TemplatesNear is like Templates, but leaves out most of those that share no name with pattern.
+func (e *Engine) TemplatesNear(ctx context.Context, pattern string) ([]semaphore.Template, error) {
+	return runOnLeader(ctx, e, returnAtOnce, func(l *leader, _ time.Duration) ([]semaphore.Template, error) {
+		return l.state.TemplatesNear(pattern), nil
+	})
+}
+
 // TemplateMeter is a Meter that tells the semaphores of templates apart.
 type TemplateMeter interface {
 	Meter

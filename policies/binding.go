@@ -45,7 +45,24 @@ type templateStore interface {
 	Templates(ctx context.Context) ([]semaphore.Template, error)
 }
 
-var _ templateStore = (*engine.Engine)(nil)
+// indexedStore is a Store that can skip the semaphores without a binding of their own.
+type indexedStore interface {
+	Bound(ctx context.Context, after string, count int) (list []engine.Semaphore, more bool, err error)
+}
+
+var (
+	_ templateStore = (*engine.Engine)(nil)
+	_ indexedStore  = (*engine.Engine)(nil)
+)
+
+// readBound returns the next page of semaphores behind after. The pages have all that have a binding of their own.
+func readBound(ctx context.Context, s Store, after string) (list []engine.Semaphore, more bool, err error) {
+	const anyPrefix, pageSize = "", 250
+	if s, ok := s.(indexedStore); ok {
+		return s.Bound(ctx, after, pageSize)
+	}
+	return s.Semaphores(ctx, anyPrefix, after, pageSize)
+}
 
 // readUses returns the bindings of all semaphores and templates, by the policy's name. Semaphores that were made from a
 // template are left out, because they only repeat the template's bindings.
@@ -76,9 +93,8 @@ func readUses(ctx context.Context, s Store) (map[string][]use, error) {
 			add(definer{name: t.Pattern, template: true}, &t.Definition, t.ChangedAt)
 		}
 	}
-	const anyPrefix, pageSize = "", 1000
 	for after := ""; ; {
-		list, more, err := s.Semaphores(ctx, anyPrefix, after, pageSize)
+		list, more, err := readBound(ctx, s, after)
 		if err != nil {
 			return nil, err
 		}

@@ -95,7 +95,7 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 	if _, err := s.Template(pattern); err != nil {
 		return nil, err
 	}
-	prefix, _, _ := strings.Cut(pattern, "*")
+	prefix := prefixOf(pattern)
 	for name := s.nextName(prefix, after); name != "" && len(list) < count; name = s.nextName(prefix, name) {
 		entry := ShareBalance{Semaphore: name, Cursor: name}
 		if t := s.templates.match(name); t != nil && t.Pattern == pattern {

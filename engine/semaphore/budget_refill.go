@@ -200,7 +200,11 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 	}
 	s.rewindCalendar()
 	run := f.begin()
-	s.semaphores.Scan(func(_ string, sem *semaphore) bool {
+	prefix := prefixOf(pattern)
+	s.semaphores.Ascend(prefix, func(name string, sem *semaphore) bool {
+		if !strings.HasPrefix(name, prefix) {
+			return false
+		}
 		s.applyTemplates(sem)
 		if sem.template == pattern {
 			s.refill(sem, run)
@@ -208,7 +212,6 @@ func (s *State) RefillTemplate(now time.Duration, pattern string, f Refill) (Tem
 		return true
 	})
 	// The ledger also has the balances of idle semaphores that are no longer in memory, and of their shares.
-	prefix, _, _ := strings.Cut(pattern, "*")
 	for name := s.nextInLedger(prefix, ""); name != ""; name = s.nextInLedger(prefix, name) {
 		if _, loaded := s.semaphores.Get(name); !loaded && s.TemplateOf(name) == pattern {
 			s.refillInLedger(name, &t.Definition, run)

@@ -121,6 +121,7 @@ func (s *State) redefineWith(sem *semaphore, d Definition, added *additions) {
 		s.dequeue(e.r)
 	}
 	sem.def = d
+	s.indexBinding(sem)
 	s.setAdditions(sem, added)
 	sem.ownCosts = nil
 	sem.editedInBatch = s.Batch() + 1

@@ -3,6 +3,8 @@ package semaphore
 import (
 	"strings"
 	"time"
+
+	"github.com/tidwall/btree"
 )
 
 // A template such as user/* may match 100,000 semaphores. A few are exceptions, because an operator has given them a
@@ -25,8 +27,15 @@ func (s *State) indexException(sem *semaphore) {
 // does not depend on the number of other names. count must be at least 1.
 func (s *State) Exceptions(now time.Duration, prefix, after string, count int) (list []Semaphore, more bool) {
 	s.Expire(now)
+	return s.listIndexed(&s.exceptions, prefix, after, count)
+}
+
+// listIndexed is Semaphores for those of an index.
+func (s *State) listIndexed(
+	index *btree.Map[string, *semaphore], prefix, after string, count int,
+) (list []Semaphore, more bool) {
 	var page []*semaphore
-	s.exceptions.Ascend(max(prefix, after), func(name string, sem *semaphore) bool {
+	index.Ascend(max(prefix, after), func(name string, sem *semaphore) bool {
 		if !strings.HasPrefix(name, prefix) {
 			return false
 		}

@@ -11,16 +11,20 @@ import (
 // resumed by name. A scriptRunner (script_test.go) is a State with a clock and stored records.
 
 // auditExceptions returns an error if the index of exceptions lacks one of these semaphores, or has one too many.
+// It checks the index of bindings in the same way.
 func auditExceptions(s *State, semaphores []*semaphore) error {
 	for _, sem := range semaphores {
 		_, indexed := s.exceptions.Get(sem.name)
 		if want := sem.declared || sem.overridesPause; indexed != want {
 			return fmt.Errorf("%s is in the index of exceptions: got %t, want %t", sem.name, indexed, want)
 		}
+		if _, indexed := s.bound.Get(sem.name); indexed != sem.hasOwnBinding() {
+			return fmt.Errorf("%s is in the index of bindings: got %t, want %t", sem.name, indexed, !indexed)
+		}
 	}
-	for _, sem := range s.exceptions.Values() {
+	for _, sem := range append(s.exceptions.Values(), s.bound.Values()...) {
 		if present, _ := s.semaphores.Get(sem.name); present != sem {
-			return fmt.Errorf("the index of exceptions has %s, which is gone", sem.name)
+			return fmt.Errorf("an index has %s, which is gone", sem.name)
 		}
 	}
 	return nil

@@ -187,7 +187,7 @@ func (op *Handlers) PutTemplate(w http.ResponseWriter, r *http.Request, who *aut
 	}
 	var wider semaphore.Template
 	if isNew && inheritsPause {
-		all, err := op.engine.Templates(op.ctx)
+		all, err := op.engine.TemplatesNear(op.ctx, pattern)
 		if err != nil {
 			return err
 		}
