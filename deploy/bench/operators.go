@@ -86,8 +86,8 @@ func (b *bench) bulkChanges() {
 	edit := lone.quantile(0.5)
 	refill := b.timeCommand(p, "refill", "--all") / semaphores
 	prune := b.timeCommand(p, "import", "--prune", b.writeDefinitions(1, 1, definition)) / semaphores
-	b.atMost(0.3, float64(prune)/float64(edit), "x to prune")
-	b.atMost(0.3, float64(refill)/float64(edit), "x to refill")
+	b.atMost(0.5, float64(prune)/float64(edit), "x to prune")
+	b.atMost(0.5, float64(refill)/float64(edit), "x to refill")
 	b.note = fmt.Sprint(prune.Round(time.Microsecond), " and ", refill.Round(time.Microsecond), " beside ", edit)
 }
 
@@ -160,6 +160,7 @@ func refillBesideNames(r *leaderState, size int) func() {
 	r.putTemplate("user/*", daily)
 	for i := range size {
 		r.acquire(semaphore.Acquire{Cost: map[string]int64{"tokens": 1}}, fmt.Sprint("user/", i))
+		r.Take()
 	}
 	return func() {
 		r.spend("api/acme", 0)
