@@ -40,8 +40,39 @@ type retrySchedule struct {
 	heldTotal  float64
 }
 
-// adviseEarlierRetry lowers refusal.RetryAfter, which has the cautious advice, to the next free turn at sem.
-func (s *State) adviseEarlierRetry(r *request, sem *semaphore, refusal *Refusal) {
+// retryQuestion has what decides the advice for one refused caller.
+type retryQuestion struct {
+	// cautious is the advice that holds if there is no better one.
+	cautious time.Duration
+	// turn is the time between two retries that both find a free permit.
+	turn time.Duration
+	// booked is the time until the last turn that other callers have, or 0 if all their turns have passed.
+	booked time.Duration
+	// mostWait is the time within which nine of ten waits in the queue would end.
+	mostWait time.Duration
+}
+
+// retryAdvice is the answer to a retryQuestion.
+type retryAdvice struct {
+	// retryAfter and cautiousRetryAfter are the refusal's fields of those names.
+	retryAfter, cautiousRetryAfter time.Duration
+	// booked is the time until the last turn, including that of this caller.
+	booked time.Duration
+}
+
+// adviseEarlierRetry gives a refused caller the next free turn.
+func adviseEarlierRetry(q retryQuestion) retryAdvice {
+	wait := max(q.mostWait, q.booked+q.turn)
+	advice := retryAdvice{retryAfter: min(q.cautious, max(wait, retryAfterMin)), booked: min(wait, retryAfterMax)}
+	if q.booked > 0 {
+		advice.cautiousRetryAfter = q.cautious
+	}
+	return advice
+}
+
+// bookRetry lowers refusal.RetryAfter, which has the cautious advice, to the next free turn at sem, and books that
+// turn. It leaves the advice alone if the hold times tell nothing, or the permits are busy.
+func (s *State) bookRetry(r *request, sem *semaphore, refusal *Refusal) {
 	turn := s.turnLength(r, sem, refusal.Obstacle)
 	if turn == 0 {
 		return
@@ -54,12 +85,15 @@ func (s *State) adviseEarlierRetry(r *request, sem *semaphore, refusal *Refusal)
 	if schedule.busy {
 		return
 	}
-	if schedule.lastTurn > s.now {
-		refusal.CautiousRetryAfter = refusal.RetryAfter
-	}
-	wait := max(refusal.Estimate.Most, max(0, schedule.lastTurn-s.now)+turn)
-	schedule.lastTurn = s.now + min(wait, retryAfterMax)
-	refusal.RetryAfter = min(refusal.RetryAfter, max(wait, retryAfterMin))
+	advice := adviseEarlierRetry(retryQuestion{
+		cautious: refusal.RetryAfter,
+		turn:     turn,
+		booked:   max(0, schedule.lastTurn-s.now),
+		mostWait: refusal.Estimate.Most,
+	})
+	schedule.lastTurn = s.now + advice.booked
+	refusal.RetryAfter = advice.retryAfter
+	refusal.CautiousRetryAfter = advice.cautiousRetryAfter
 }
 
 // turnLength returns the time between two retries like r that both find a free permit at sem. It returns 0 if the hold
