@@ -14,6 +14,9 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
 	"github.com/permitd/permitd/engine/internal/errno"
 	"github.com/permitd/permitd/engine/quorum"
 )
@@ -172,7 +175,9 @@ func readPEM(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer func() { _ = file.Close() }() // It was only read.
-	pem, err := io.ReadAll(io.LimitReader(file, pemBytesMax+1))
+	// The package pem would skip the block behind a byte order mark.
+	text := transform.NewReader(file, unicode.BOMOverride(transform.Nop))
+	pem, err := io.ReadAll(io.LimitReader(text, pemBytesMax+1))
 	if len(pem) > pemBytesMax {
 		return nil, fmt.Errorf("read %s: too large: it has more than %d MiB", path, pemBytesMax>>20)
 	}

@@ -170,3 +170,16 @@ func TestSkipVerifyAcceptsACertificateThatDoesNotNameTheHost(t *testing.T) {
 	}
 	connectAndLoad(t, nodeAt(t, "rediss://"+addr+"?skip_verify=true"))
 }
+
+func TestPEMFilesMayBeginWithAByteOrderMark(t *testing.T) {
+	cert, key := selfSignedCert(t)
+	for _, path := range []string{cert, key} {
+		text, err := os.ReadFile(path)
+		testenv.NoError(t, err)
+		testenv.WriteFile(t, path, "\ufeff"+string(text))
+	}
+
+	_, err := redisnode.New(redisnode.Config{Addr: "rediss://" + testenv.Address(t), CA: cert, Cert: cert, Key: key})
+
+	testenv.NoError(t, err)
+}

@@ -58,6 +58,7 @@ func (f *caFile) load(path string) error {
 	if err != nil {
 		return err
 	}
+	text = textfile.PEM(text)
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(text) {
 		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the file has no PEM certificates")}

@@ -25,6 +25,20 @@ func TestTLSInAllClients(t *testing.T) {
 	forActors(t, native, " clients follow their CA file", followCAFile)
 	forActors(t, native|library, " clients trust the last valid content of their CA file", keepLastCA)
 	forActors(t, native, " clients send no secret from https to http", refuseDowngrade)
+	forActors(t, native, " clients read a CA file with a byte order mark", readMarkedCA)
+}
+
+// Notepad and PowerShell can begin a file with a byte order mark. The server's own files have one too.
+func readMarkedCA(t *testing.T, begin starter) {
+	certFile := testenv.TempFile(t, "\ufeff"+string(certificate.cert))
+	keyFile := testenv.TempFile(t, "\ufeff"+string(certificate.key))
+	s := startFor(t, serverProgram(t), client.Config{URL: "https://", CAFile: certFile},
+		"--data", ":memory:", "--tls-cert", certFile, "--tls-key", keyFile)
+	a := begin(t, "PERMITD_URL="+s.url, "PERMITD_CA="+certFile)
+
+	a.connect("anna", "", "")
+
+	a.request("anna", "gpu", request{Limit: 1}).expect("granted")
 }
 
 // newAuthority returns a new CA, and a certificate of it for 127.0.0.1 with its key, in PEM.

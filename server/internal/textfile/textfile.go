@@ -33,6 +33,13 @@ func Decode(file []byte) (string, error) {
 	return strings.TrimLeft(text, "\ufeff"), nil
 }
 
+// PEM returns a file of certificates or keys in UTF-8, without a byte order mark. The package pem would skip the block
+// behind such a mark. Unlike Decode, it refuses nothing, since the text between the blocks may have any encoding.
+func PEM(file []byte) []byte {
+	decoded, _, _ := transform.Bytes(encodings.BOMOverride(transform.Nop), file) // The decoder replaces what is invalid.
+	return decoded
+}
+
 // Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the
 // secret.
 func Token(file []byte) (string, error) {

@@ -55,3 +55,15 @@ func TestABinaryDocumentIsRefusedByItsHead(t *testing.T) {
 		}
 	}
 }
+
+func TestPEMBecomesUTF8WithoutAMark(t *testing.T) {
+	for file, want := range map[string]string{
+		"\ufeff--":           "--",
+		"\xff\xfe-\x00-\x00": "--",
+		"caf\xe9\n--":        "caf\xe9\n--", // A comment in Latin-1 stays as it is.
+	} {
+		if got := string(PEM([]byte(file))); got != want {
+			t.Errorf("%q: got %q, want %q", file, got, want)
+		}
+	}
+}

@@ -112,7 +112,7 @@ func (s *serveOptions) certificateFiles(cfg *server.Config) *watchedFile {
 		return current.Load(), nil
 	}}
 	apply := func(texts [][]byte) error {
-		certificate, err := tls.X509KeyPair(texts[0], texts[1])
+		certificate, err := tls.X509KeyPair(textfile.PEM(texts[0]), textfile.PEM(texts[1]))
 		if err == nil {
 			current.Store(&certificate)
 		}
@@ -143,7 +143,7 @@ func (s *serveOptions) redisCertificate() *x509.Certificate {
 	}
 	cert, _ := textfile.ReadFile(s.redisCert, textfile.PEMMax)
 	key, _ := textfile.ReadFile(s.redisKey, textfile.PEMMax)
-	pair, _ := tls.X509KeyPair(cert, key)
+	pair, _ := tls.X509KeyPair(textfile.PEM(cert), textfile.PEM(key))
 	return pair.Leaf
 }
 

@@ -1,5 +1,6 @@
 package io.github.permitd;
 
+import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.Proxy;
@@ -108,7 +109,10 @@ final class Transport {
     }
 
     private static SSLContext trusting(Path pemFile) {
-        try (InputStream in = Files.newInputStream(pemFile)) {
+        try {
+            // The JDK would skip the certificate behind a byte order mark.
+            String text = Files.readString(pemFile, StandardCharsets.ISO_8859_1).replaceFirst("^\\xEF\\xBB\\xBF", "");
+            InputStream in = new ByteArrayInputStream(text.getBytes(StandardCharsets.ISO_8859_1));
             KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
             store.load(null, null);
             for (Certificate certificate :
