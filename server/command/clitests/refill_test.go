@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -47,7 +48,9 @@ func TestRefillAllSkipsWhatGoesAwayAndFillsDeclaredSemaphoresFirst(t *testing.T)
 	r := permitd(t, "", "refill", "--all", "--url", proxy.URL)
 
 	expectEqual(t, "the output", r.out+r.stderr, "refilled stays\nrefilled zone\n")
-	expectEqual(t, "the order of the refills", order.String(), "gone/* zone forgotten lock stays ")
+	refills := strings.Fields(order.String())
+	slices.Sort(refills[2:]) // The undeclared names are refilled at the same time.
+	expectEqual(t, "the order of the refills", strings.Join(refills, " "), "gone/* zone forgotten lock stays")
 	mustRunAll(t, address, "consume zone --cost calls=9", "consume stays --cost requests=3")
 }
 

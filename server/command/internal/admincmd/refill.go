@@ -141,13 +141,17 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 			others = append(others, s.Name)
 		}
 	}
+	semaphores := []string{}
 	// The declared quotas must not wait for the names of 50,000 visitors.
-	semaphores, err := refillEach(cmd, slices.Concat(declared, others), func(name string) (*client.KeptSpent, error) {
-		filled, err := c.Refill(ctx, name, client.Refill{})
-		return filled.KeptSpent, err
-	})
-	if err != nil {
-		return err
+	for _, names := range [][]string{declared, others} {
+		filled, err := refillEach(cmd, names, func(name string) (*client.KeptSpent, error) {
+			filled, err := c.Refill(ctx, name, client.Refill{})
+			return filled.KeptSpent, err
+		})
+		if err != nil {
+			return err
+		}
+		semaphores = append(semaphores, filled...)
 	}
 	slices.Sort(semaphores)
 	out := cmd.OutOrStdout()
