@@ -17,7 +17,7 @@ import (
 //   - No other semaphore of the lease expects it. A provider's 429 must not close a lock that the same lease holds.
 
 // backoffAt returns for how long the report u on the lease l closes sem. all are the semaphores of that lease.
-func (u Usage) backoffAt(sem *semaphore, l *Lease, all []*semaphore) time.Duration {
+func backoffAt(u Usage, sem *semaphore, l *Lease, all []*semaphore) time.Duration {
 	if u.Backoff == 0 {
 		return 0
 	}
@@ -35,7 +35,7 @@ func (sem *semaphore) expectsBackoff() bool {
 
 // warnOfBackoff adds a warning to report unless one of the semaphores of r takes the whole backoff of u.
 func (r *request) warnOfBackoff(report *Report, u Usage) {
-	takenBy := func(sem *semaphore) time.Duration { return u.backoffAt(sem, r.lease, r.semaphores) }
+	takenBy := func(sem *semaphore) time.Duration { return backoffAt(u, sem, r.lease, r.semaphores) }
 	sem := slices.MaxFunc(r.semaphores, func(a, b *semaphore) int { return cmp.Compare(takenBy(a), takenBy(b)) })
 	switch taken := takenBy(sem); taken {
 	case u.Backoff:

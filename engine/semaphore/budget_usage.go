@@ -74,7 +74,7 @@ func (s *State) settleUsage(r *request, u Usage, refund bool) {
 	u.Used = withMeantNames(r.semaphores, u.Used)
 	permits := slices.Clone(r.lease.Permits)
 	for i, sem := range r.semaphores {
-		own := Usage{Used: u.Used, Backoff: u.backoffAt(sem, r.lease, r.semaphores)}
+		own := Usage{Used: u.Used, Backoff: backoffAt(u, sem, r.lease, r.semaphores)}
 		s.correctCost(sem, r.lease, r.grant(), &permits[i], own, refund)
 	}
 	s.unscheduleAndClone(r).Permits = permits
@@ -182,7 +182,7 @@ func (s *State) settleLateUsage(r *request, u Usage) {
 			paid.Fence = 0
 		}
 		counted := p.realCost()
-		own := Usage{Used: u.Used, Backoff: u.backoffAt(sem, l, grantedBy)}
+		own := Usage{Used: u.Used, Backoff: backoffAt(u, sem, l, grantedBy)}
 		s.correctCost(sem, l, paid, &p, own, false /* refund */)
 		s.reportLateCost(l, &p, counted)
 	}
