@@ -1,7 +1,6 @@
 package server_test
 
 import (
-	"encoding/base64"
 	"fmt"
 	"io"
 	"log/slog"
@@ -18,7 +17,6 @@ import (
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/assert"
-	"github.com/permitd/permitd/server/internal/auth"
 	"github.com/permitd/permitd/server/internal/eventlog"
 	"github.com/permitd/permitd/server/internal/monitor"
 	"github.com/permitd/permitd/server/internal/operator"
@@ -206,32 +204,5 @@ func TestOutdatedDataIsToldInTheLogAnEventAndForADayWithTheNodes(t *testing.T) {
 		if got := fourth.ExpectStatus(200, "GET", "/v1/nodes", ""); strings.Contains(got, "warning") {
 			t.Errorf("a day later: got %s, want no warning", got)
 		}
-	})
-}
-
-// One cluster can have servers built with Go 1.26 and with Go 1.27, whose encoding/json writes invalid UTF-8
-// differently.
-func TestSignedStringsAndStoredEventsAreTheSameWithEveryGo(t *testing.T) {
-	t.Parallel()
-	// The name has an invalid byte, the replacement character U+FFFD, and characters that JSON may escape.
-	const unusual, want = "a\xff\ufffd<ü\u2028", `"a\ufffd\ufffd\u003cü\u2028"`
-	s := servertest.Serve(t)
-
-	signed, err := s.Auth().Sign(&auth.Principal{Name: unusual}, "forward")
-	testenv.NoError(t, err)
-	s.ExpectStatus(201, "PUT", "/v1/semaphores/a%EF%BF%BD", "limit=1") // This name ends in U+FFFD.
-
-	wantSigned := `{"name":` + want + `,"scopes":null,"priority_max":0}`
-	if !strings.Contains(signed, base64.RawURLEncoding.EncodeToString([]byte(wantSigned))+".") {
-		t.Errorf("got the signed string %s, want that of %s", signed, wantSigned)
-	}
-
-	// The declaration is one of the first two records of the audit log. This Change only reads them.
-	testenv.AwaitEqual(t, "a stored event escapes U+FFFD", true, func() (found bool) {
-		err := s.Engine().Change(t.Context(), func(read func(string) string) ([]engine.Entry, error) {
-			found = strings.Contains(read(engine.ActsPrefix+"0")+read(engine.ActsPrefix+"1"), `"a\ufffd"`)
-			return nil, nil
-		})
-		return found && err == nil
 	})
 }

@@ -50,7 +50,8 @@ func TestANewUserGetsFromAnUploadToABinding(t *testing.T) {
 	v.dropFile(abs(t, "../../policies/guests/c/gold.c"))
 	v.click("Upload")
 	v.waitForElementTexts("article h3 + p",
-		"Upload the .wasm file itself, not its source, its text form or an archive.")
+		"The file is not a module that permitd can run: "+
+			"upload the .wasm file itself, not its source, its text form or an archive.")
 	v.pictures("source-refused")
 
 	v.dropFile(abs(t, "../../policies/guests/c/gold.wasm"))
