@@ -257,7 +257,9 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 		{"several semaphores", []string{"put gpu limit=1", "a: acquire db"}, both, advice{5000 * ms, 0}},
 		{
 			"two of four permits, half a turn after the first caller",
-			[]string{"put db limit=4", "a: acquire db=4", "b: acquire db=2"}, two, advice{100*ms + 125*ms/2, 5000 * ms},
+			[]string{"put db limit=4", "a: acquire db=4", "b: acquire db=2"},
+			two,
+			advice{100*ms + 125*ms/2, 5000 * ms},
 		},
 		{
 			"a tenant at its cap, beside another",
@@ -265,7 +267,8 @@ func TestTheAdviceFollowsTheHoldTimesOnlyWhereTheyTell(t *testing.T) {
 				"put db limit=9 share_by=user share_max=2",
 				"a: acquire db=2", "b: acquire db=2 by=ben", "c: acquire db=2",
 			},
-			two, advice{250 * ms, 5000 * ms},
+			two,
+			advice{250 * ms, 5000 * ms},
 		},
 		{"min_hold", []string{"put db limit=1 min_hold=1s", "a: acquire db"}, try, advice{5000 * ms, 0}},
 	} {
