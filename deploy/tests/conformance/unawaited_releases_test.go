@@ -31,6 +31,7 @@ var unawaitedPairs = map[string]func(t *testing.T, url string){
 	"JavaScript":                   runAgainst(node, "testdata/unawaited/pairs.js"),
 	"Python":                       runAgainst(python, "testdata/unawaited/pairs.py", "blocking"),
 	"Python with asyncio":          runAgainst(python, "testdata/unawaited/pairs.py", "asyncio"),
+	"Python from another thread":   runAgainst(python, "testdata/unawaited/pairs.py", "thread"),
 	"Python under multiprocessing": runAgainst(python, "testdata/unawaited/pairs.py", "child"),
 }
 

@@ -123,7 +123,7 @@ class AsyncLease(_Held):
         self._block.released = True
         if self._channel.inherited:
             return
-        if self._channel.loop is asyncio.get_running_loop():
+        if self._channel.loop is asyncio._get_running_loop():  # It is None in a thread without a loop.
             self._channel.begin_release(self._asked)
         else:
             self._channel.release_soon(self._asked)

@@ -20,11 +20,20 @@ async def in_task() -> None:
         lease.release_nowait()
 
 
+async def in_other_thread() -> None:
+    client = permitd.AsyncClient()
+    for _ in range(2):
+        lease = await client.acquire("gpu", limit=1, wait=0, ttl="1h")
+        await asyncio.to_thread(lease.release_nowait)
+
+
 match sys.argv[1]:
     case "blocking":
         blocking()
     case "asyncio":
         asyncio.run(in_task())
+    case "thread":
+        asyncio.run(in_other_thread())
     case "child":
         child = multiprocessing.get_context("fork").Process(target=blocking)
         child.start()
