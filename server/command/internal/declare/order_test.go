@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -119,7 +120,13 @@ func TestEachNameHasItsOldOrItsNewDefinitionAfterEachWrite(t *testing.T) {
 		var writes []string
 		var states []map[string]string
 		importWithFaults := func(s *permitdtest.Server, faultRate float64) map[string]string {
+			// Writes are concurrent, so each path draws its faults from a generator of its own.
+			generators := map[string]*rand.Rand{}
 			runImport(t, interceptWrites(t, s, func(r *http.Request, send func()) bool {
+				if generators[r.URL.Path] == nil {
+					generators[r.URL.Path] = rand.New(rand.NewPCG(seed, xxhash.Sum64String(r.URL.Path)))
+				}
+				random := generators[r.URL.Path]
 				fails := random.Float64() < faultRate
 				if !fails || random.IntN(3) == 0 {
 					send()
