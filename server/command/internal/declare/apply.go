@@ -5,10 +5,7 @@ import (
 	"net/http"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/internal/callopt"
 )
 
 // putTries is how often apply tries to store an entry whose definition somebody else keeps changing on the server.
@@ -87,16 +84,13 @@ func (im *Importer) writeEntries(
 // writeConcurrently makes one attempt for each entry that needs nothing but a small PUT. It stops at the first error.
 // The caller must pass each entry that is not applied afterwards to write.
 func writeConcurrently(ctx context.Context, c *client.Client, batch []*definitionEntry) error {
-	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
-	workers, untilFailure := errgroup.WithContext(ctx)
-	workers.SetLimit(prefetchWorkers)
-	for _, e := range batch {
+	isEligible := func(e *definitionEntry) bool {
 		isSmall := len(e.merged.Lists().ShareBudgets) <= prefetchSharesMax
-		if untilFailure.Err() == nil && isSmall && e.trialOf == "" && e.needsWrite() && e.checkMemory() == nil {
-			workers.Go(func() error { return e.store(ctx, c) })
-		}
+		return isSmall && e.trialOf == "" && e.needsWrite() && e.checkMemory() == nil
 	}
-	return workers.Wait()
+	return tryConcurrently(ctx, batch, isEligible, func(ctx context.Context, e *definitionEntry) error {
+		return e.store(ctx, c)
+	})
 }
 
 // write stores one entry, with retries. mayContinue is false after an error that later entries would meet too.

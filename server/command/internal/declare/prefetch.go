@@ -25,15 +25,27 @@ const (
 func (im *Importer) prefetch(
 	ctx context.Context, c *client.Client, f *File, entries []*definitionEntry, templates []client.Template,
 ) {
+	isSmall := func(e *definitionEntry) bool { return len(e.written.Lists().ShareBudgets) <= prefetchSharesMax }
+	// If the error lasts, check gets it too.
+	_ = tryConcurrently(ctx, entries, isSmall, func(ctx context.Context, e *definitionEntry) error {
+		return im.prefetchEntry(ctx, c, f, e, templates)
+	})
+}
+
+// tryConcurrently calls try for each eligible item, for prefetchWorkers at a time and without retries. It begins no
+// further call after the first error, and returns that error when all calls have ended.
+func tryConcurrently[T any](
+	ctx context.Context, items []T, isEligible func(T) bool, try func(context.Context, T) error,
+) error {
 	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
 	workers, untilFailure := errgroup.WithContext(ctx)
 	workers.SetLimit(prefetchWorkers)
-	for _, e := range entries {
-		if untilFailure.Err() == nil && len(e.written.Lists().ShareBudgets) <= prefetchSharesMax {
-			workers.Go(func() error { return im.prefetchEntry(ctx, c, f, e, templates) })
+	for _, item := range items {
+		if untilFailure.Err() == nil && isEligible(item) {
+			workers.Go(func() error { return try(ctx, item) })
 		}
 	}
-	_ = workers.Wait() // If the error lasts, check gets it too.
+	return workers.Wait()
 }
 
 // prefetchEntry loads e, and has the server validate its definition, both as written and as merged with the server's.

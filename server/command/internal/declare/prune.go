@@ -8,11 +8,8 @@ import (
 	"net/http"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
-	"github.com/permitd/permitd/server/internal/callopt"
 	"github.com/permitd/permitd/server/internal/lint"
 )
 
@@ -152,23 +149,15 @@ func (im *Importer) remove(ctx context.Context, checker *bindingChecker, removal
 
 // deleteConcurrently makes one attempt for each removal, and stops at the first error.
 func deleteConcurrently(ctx context.Context, c *client.Client, batch []*removal) error {
-	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
-	workers, untilFailure := errgroup.WithContext(ctx)
-	workers.SetLimit(prefetchWorkers)
-	for _, r := range batch {
-		if untilFailure.Err() != nil || r.skipReason != "" {
-			continue
+	isEligible := func(r *removal) bool { return r.skipReason == "" }
+	return tryConcurrently(ctx, batch, isEligible, func(ctx context.Context, r *removal) error {
+		r.err = r.delete(ctx, c)
+		r.tried = problemOf(r.err).Status != http.StatusTooManyRequests
+		if isUnknownName(r.err) {
+			return nil
 		}
-		workers.Go(func() error {
-			r.err = r.delete(ctx, c)
-			r.tried = problemOf(r.err).Status != http.StatusTooManyRequests
-			if isUnknownName(r.err) {
-				return nil
-			}
-			return r.err
-		})
-	}
-	return workers.Wait()
+		return r.err
+	})
 }
 
 // finishRemoval deletes r unless that has been tried, and reports the result.
