@@ -10,8 +10,8 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"strings"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
