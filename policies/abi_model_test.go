@@ -20,8 +20,8 @@ import (
 	. "github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
-// This file compares the functions that a module imports with a model of web/docs/policy-abi.md. A random module calls
-// several of them with random arguments, none of which repeats a value of the request, and stores each result in its
+// This file compares the functions that a module imports with a model of web/docs/policy-writing.md.
+// A random module calls several of them with random arguments, none of which repeats a value of the request, and stores each result in its
 // memory. Its whole memory and its answer must then be as the model has them.
 
 // abiState is what the model knows during one call of configure or evaluate.

@@ -36,7 +36,7 @@ func TestTheManualsRuleFindsTheLockOfADeadMachine(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 	})
-	page, err := os.ReadFile("../web/docs/fleetlock.md")
+	page, err := os.ReadFile("../web/docs/scripts.md")
 	testenv.NoError(t, err)
 	_, rule, _ := strings.Cut(string(page), "```yaml fleetlock.rules.yml\n")
 	rule, _, _ = strings.Cut(rule, "```")

@@ -25,31 +25,20 @@ import (
 
 // This file renders the manual from the Markdown in docs/, and serves it with the text for its search.
 
-// contents lists the files in docs/ as the navigation shows them. The first part is the README's reading path.
+// contents lists the files in docs/ as the navigation shows them.
 var contents = []struct {
 	title string
 	names []string
 }{
-	{"Start", []string{
-		"index", "tutorial", "limits", "leases", "rates", "run", "python", "javascript", "go", "java", "guarantees",
-		"operating",
+	{"Start", []string{"index", "tutorial", "limits"}},
+	{"Concepts", []string{"semaphores", "leases", "queue", "rates", "tenants", "retries", "policies", "guarantees"}},
+	{"Calling permitd", []string{"run", "clients", "python", "javascript", "go", "java", "api", "channel", "explorer"}},
+	{"Guides", []string{"web-routes", "scripts", "proxy", "model-apis", "policy-writing"}},
+	{"Operating", []string{
+		"operating", "redis", "security", "monitoring", "alerts", "troubleshooting", "stepping-in", "data-loss",
+		"moving", "upgrading", "performance",
 	}},
-	{"Concepts", []string{
-		"how-it-works", "semaphores", "queue", "lease-details", "budgets", "retries", "tenants", "policies",
-	}},
-	{"APIs and languages", []string{
-		"api", "api-admin", "hold-streams", "channel", "run-details", "clients", "python-streaming", "java-migration",
-	}},
-	{"Guides", []string{
-		"web-routes", "scripts", "polling", "ci-locks", "fleetlock", "programs", "browser", "model-apis", "proxy",
-		"forward-auth", "adaptive-limit", "limits-in-git", "trying-a-limit", "policy-writing",
-	}},
-	{"Production", []string{
-		"configuration", "docker", "kubernetes", "reverse-proxy", "security", "redis", "monitoring", "console", "spikes",
-	}},
-	{"Maintenance", []string{"backups", "upgrading", "performance", "moving", "redis-sentinel"}},
-	{"When it fails", []string{"troubleshooting", "alerts", "stepping-in", "history", "redis-failures", "data-loss"}},
-	{"Reference", []string{"faq", "commands", "definitions", "metrics", "policy-abi", "explorer", "glossary"}},
+	{"Reference", []string{"definitions", "commands", "glossary"}},
 }
 
 // handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a

@@ -16,7 +16,7 @@ var advice = map[string]string{
 	"OOM":        "its maxmemory is used up; raise it",
 	"READONLY":   "it has become a replica of another server; permitd needs masters",
 	"MASTERDOWN": "it has become a replica of another server; permitd needs masters",
-	"NOREPLICAS": "it has fewer replicas than min-replicas-to-write; see /docs/redis-sentinel#network-partitions",
+	"NOREPLICAS": "it has fewer replicas than min-replicas-to-write; see /docs/redis#network-partitions",
 	"MOVED":      "its slot has moved to another server",
 	"ASK":        "its slot is being moved; if that was interrupted, run redis-cli --cluster fix",
 	"TRYAGAIN":   "its slot is being moved; if that was interrupted, run redis-cli --cluster fix",

@@ -73,7 +73,7 @@ function Answer({of: {items, quorum, resting_ms: restingMs, limits_only_ms: limi
   }
   if (up < quorum) { // The server cannot tell dead nodes from its own broken network.
     return html`<b class="warn">This server cannot grant or renew.</b> It can use ${up} of ${items.length} nodes, and needs ${quorum}.
-      ${" "}If it alone is cut off, other servers still work. <a href="docs/redis-failures#node-failure">What to do</a>`
+      ${" "}If it alone is cut off, other servers still work. <a href="docs/redis#node-failure">What to do</a>`
   }
   if (restingMs) {
     return html`<b class="warn">${pauseText(restingMs, limitsOnlyMs)}</b> The nodes may have lost data, and earlier leases must

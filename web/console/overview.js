@@ -195,7 +195,7 @@ function outdatedData({nodes}) {
 /** @param {{nodes?: {unusable_files?: {server?: string, flag: string}[]}}} cluster */
 const unusableFiles = ({nodes}) => (nodes?.unusable_files ?? []).map(({server = "This server", flag}) => ({
   name: server, tag: `${flag} unusable`, text: "The server cannot use this file, and may not restart with it. Its log says why.",
-  to: "docs/configuration#what-you-can-replace-without-a-restart", toText: "What to do",
+  to: "docs/operating#what-you-can-replace-without-a-restart", toText: "What to do",
 }))
 
 // The semaphores with a limit can rest for longer than the others, so the entry is about those that rest longest.

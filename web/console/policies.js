@@ -199,7 +199,7 @@ function Comparison({policy, of: comparison}) {
       ${" "}<small>since ${exact(since)}.${!requests && " Each new request is compared."}</small></p>
     ${laterSteps && html`<p class="later">The later steps (${laterSteps.join(", ")}) were not asked about the shadow's
       answers, and may change or refuse them. To see the result, try the changed list with
-      ${" "}<a href="docs/limits-in-git#testing-the-policies-of-a-file"><code>permitd policy eval</code></a>.</p>`}
+      ${" "}<a href="docs/policy-writing#testing-the-policies-of-a-file"><code>permitd policy eval</code></a>.</p>`}
     ${total > 0 && html`<dl class="bars">${Object.entries(differences).map(bar)}</dl>
       <div class="compact">
         <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${comparison.template ? latestOfTemplate : latest} /></div>

@@ -204,7 +204,7 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		i.await("permitd health", "quorum_unavailable")
 		advice := i.enter(`permitd why; echo "exit $?"`)
 		expectParts(i.t, advice, "redis-2", "redis-3", "Start the nodes", "If it alone is cut off",
-			"redis-failures#node-failure", "exit 69")
+			"redis#node-failure", "exit 69")
 		i.setMajorityDown(false)
 	})
 }

@@ -189,7 +189,7 @@ func serveReactApp(t *testing.T) (s *permitd, site string) {
 	files := httptest.NewServer(http.FileServer(http.Dir(dir)))
 	t.Cleanup(files.Close)
 	s = serve(t, func(c *server.Config) { c.AllowOrigins = []string{files.URL} })
-	blocks := blocksOf(readPage(t, "../docs/browser.md"))
+	blocks := blocksOf(readPage(t, "../docs/javascript.md"))
 	for name, text := range map[string]string{
 		"use-lock.js": blocks[slices.IndexFunc(blocks, func(b block) bool { return b.note == "use-lock.js" })].text,
 		"app.js":      fmt.Sprintf(reactApp, abs(t, "../static/permitd.js"), s.url),

@@ -138,19 +138,19 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"high availability":      "operating#high-availability",
 		"fairness":               "limits#fairness-between-customers",
 		"priorities":             "queue#priority", // another ending
-		"restore":                "backups#restoring",
-		"how do I renew a lease": "lease-details#renewing-a-lease-yourself", // a question
-		"failover":               "how-it-works#failover",                   // the most linked of such headings
+		"restore":                "data-loss#restoring",
+		"how do I renew a lease": "leases#renewing-a-lease-yourself", // a question
+		"failover":               "guarantees#failover",              // the most linked of such headings
 		"rate limit":             "rates#rates-and-quotas",
-		"kuberntes":              "kubernetes#kubernetes", // a typo
-		"architecture":           "how-it-works#architecture",
+		"kuberntes":              "operating#kubernetes", // a typo
+		"architecture":           "guarantees#architecture",
 		"plugin":                 "policies#plugins",
 		"lock":                   "limits#a-distributed-lock-or-mutex",
 		"timeout":                "clients#waiting-and-timeouts",
 		"logs":                   "monitoring#logs",
 		"stuck permit":           "stepping-in#freeing-a-stuck-permit-force-unlock",
 		"force unlock":           "stepping-in#freeing-a-stuck-permit-force-unlock",
-		"brute force":            "programs#a-limit-on-failed-logins",
+		"brute force":            "web-routes#a-limit-on-failed-logins",
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {

@@ -40,7 +40,7 @@ func TestCodeIsColouredAndKeepsItsText(t *testing.T) {
 	t.Parallel()
 	docs := serve(t).url + "/docs/"
 	v := openTab(t, docs)
-	for _, name := range []string{"java", "python", "forward-auth", "security"} {
+	for _, name := range []string{"java", "python", "proxy", "security"} {
 		v.runActions(chromedp.Navigate(docs + name))
 		for _, b := range blocksOf(readPage(t, "../docs/"+name+".md")) {
 			if strings.Contains(b.note, ".") {

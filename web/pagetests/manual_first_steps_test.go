@@ -86,7 +86,7 @@ func TestTheFirstPagesWorkInOrderOnOneServer(t *testing.T) {
 	r := newReader(t, build(t))
 	for _, file := range []string{
 		"../../README.md", "../docs/tutorial.md", "../docs/limits.md", "../docs/leases.md", "../docs/rates.md",
-		"../docs/run.md", "../docs/semaphores.md", "../docs/queue.md", "../docs/lease-details.md", "../docs/budgets.md",
+		"../docs/run.md", "../docs/semaphores.md", "../docs/queue.md",
 	} {
 		r.followFile(file)
 		if t.Failed() {

@@ -25,7 +25,7 @@ import (
 // restExample returns the block of code that has this first line on the pages about REST and hold streams.
 func restExample(t *testing.T, header string) string {
 	t.Helper()
-	pages := string(readPage(t, "../docs/api.md")) + string(readPage(t, "../docs/hold-streams.md"))
+	pages := string(readPage(t, "../docs/api.md")) + string(readPage(t, "../docs/channel.md"))
 	_, code, _ := strings.Cut(pages, "```"+header+"\n")
 	code, _, _ = strings.Cut(code, "```")
 	return code

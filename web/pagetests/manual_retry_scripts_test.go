@@ -130,7 +130,7 @@ func TestTheManualsPollScriptReportsAFailedJobAndDoesNotRepeatIt(t *testing.T) {
 func newPollingReader(t *testing.T, job string) *manualRunner {
 	t.Helper()
 	r := newReader(t, build(t))
-	for _, b := range blocksOf(readPage(t, "../docs/polling.md")) {
+	for _, b := range blocksOf(readPage(t, "../docs/queue.md")) {
 		if b.note == "poll.sh" {
 			r.follow(b)
 		}

@@ -655,7 +655,7 @@ async def test_another_loop_may_release():
 async def test_the_manuals_download_holds_its_permit_until_it_is_aborted():
     gc.disable()
     os.environ.update(PERMITD_URL=URL, PERMITD_TOKEN=TOKEN)
-    page = Path("../../../web/docs/python-streaming.md").read_text()
+    page = Path("../../../web/docs/python.md").read_text()
     exec(page.split("```python download.py")[1].split("```")[0], program := {})
     streaming, held = asyncio.Event(), []
 

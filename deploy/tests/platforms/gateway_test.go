@@ -126,7 +126,7 @@ func nginx(t *testing.T, dir, file, address string, balanced bool) *exec.Cmd {
 
 // manual returns the page with the gateways' files.
 func manual(t *testing.T) string {
-	page, err := os.ReadFile("../../../web/docs/forward-auth.md")
+	page, err := os.ReadFile("../../../web/docs/proxy.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -64,7 +64,7 @@ var policyListBugs = []struct{ name, file, right, wrong string }{
 	},
 }
 
-// policyABIBugs break web/docs/policy-abi.md, in the same form.
+// policyABIBugs break web/docs/policy-writing.md, in the same form.
 var policyABIBugs = []struct{ name, file, right, wrong string }{
 	{
 		"utc_offset uses the request's time", "clock.go", "at := time.UnixMilli(int64(stack[2]))",

@@ -227,7 +227,7 @@ func TestASignalEndsAcquireWhileItsStderrIsStalled(t *testing.T) {
 // ciSteps returns the scripts of the manual's CI steps that a cancel can hit.
 func ciSteps(t *testing.T) []string {
 	block := func(fence string) string {
-		_, rest, _ := strings.Cut(readFile(t, manualDir+"ci-locks.md"), "```"+fence)
+		_, rest, _ := strings.Cut(readFile(t, manualDir+"scripts.md"), "```"+fence)
 		_, rest, _ = strings.Cut(rest, "\n")
 		text, _, _ := strings.Cut(rest, "```")
 		return text

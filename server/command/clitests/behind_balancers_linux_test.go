@@ -30,7 +30,7 @@ func TestTheShippedBalancersBlockFewPortsUnderSteadyCalls(t *testing.T) {
 	const blockedMax = callers * callsEach / 4
 	for name, start := range map[string]func(*testing.T, string) string{
 		"nginx.conf":       startShippedNginx,
-		"reverse-proxy.md": startNginxOfTheManualWithUpstream,
+		"operating.md": startNginxOfTheManualWithUpstream,
 		"haproxy.cfg":      startShippedHAProxy,
 	} {
 		for callerKind, idleConnections := range map[string]int{"kept connections": callers, "one call each": -1} {

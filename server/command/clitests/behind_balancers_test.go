@@ -120,7 +120,7 @@ func TestNginxDoesNotPassOnACallersConnectionClose(t *testing.T) {
 func forEachNginx(t *testing.T, test func(t *testing.T, start func(server string) string)) {
 	testenv.Need(t, "nginx")
 	for name, startProxy := range map[string]func(*testing.T, string) string{
-		"nginx.conf": startShippedNginx, "reverse-proxy.md": startNginxOfTheManual,
+		"nginx.conf": startShippedNginx, "operating.md": startNginxOfTheManual,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

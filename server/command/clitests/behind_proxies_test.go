@@ -54,7 +54,7 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 		"nginx.conf":       {start: startShippedNginx},
 		"haproxy.cfg":      {start: startShippedHAProxy, checksHealth: true},
 		"consume slots":    {start: startHAProxyWithConsumeSlots, checksHealth: true},
-		"reverse-proxy.md": {start: startNginxOfTheManual},
+		"operating.md": {start: startNginxOfTheManual},
 		"sign-in":          {start: startSignInMock},
 		"Apache":           {start: startApacheMock, hidesHangUps: true},
 	} {
@@ -146,7 +146,7 @@ func startNginxOfTheManual(t *testing.T, server string) string {
 }
 
 func nginxSiteOfTheManual(t *testing.T) string {
-	_, example, _ := strings.Cut(readFile(t, manualDir+"reverse-proxy.md"), "```nginx\n")
+	_, example, _ := strings.Cut(readFile(t, manualDir+"operating.md"), "```nginx\n")
 	example, _, _ = strings.Cut(example, "```")
 	return "server { listen 80;\n" + example + "}"
 }

@@ -43,7 +43,7 @@ func TestTheTablesOfTheManualAreThoseOfTheProgram(t *testing.T) {
 	maps.Copy(tables, flagTables())
 	maps.Copy(tables, metricTables(t))
 	tables["endpoints"] = endpointTable(t)
-	for _, page := range []string{"api.md", "commands.md", "metrics.md"} {
+	for _, page := range []string{"api.md", "commands.md", "monitoring.md"} {
 		old := readFile(t, manualDir+page)
 		fresh := markedTable.ReplaceAllStringFunc(old, func(found string) string {
 			name := markedTable.FindStringSubmatch(found)[1]
@@ -83,11 +83,11 @@ func TestEveryMetricOfAScrapeIsInTheManual(t *testing.T) {
 	if err != nil || len(metrics) == 0 {
 		t.Fatalf("got the error %v and this scrape, want permitd's metrics:\n%s", err, scrape)
 	}
-	page := readFile(t, manualDir+"metrics.md")
+	page := readFile(t, manualDir+"monitoring.md")
 	for _, m := range metrics {
 		name := m[1]
 		if !strings.Contains(page, "| `"+name+"` |") {
-			t.Errorf("metrics.md lacks %s", name)
+			t.Errorf("monitoring.md lacks %s", name)
 		}
 	}
 }
@@ -119,25 +119,25 @@ func readFile(t *testing.T, name string) string {
 // explainedAt has the place in the manual to which the row of a command links. A subcommand without an entry links to
 // that of its parent.
 var explainedAt = map[string]string{
-	"run": "run.md", "proxy": "proxy.md", "acquire": "lease-details.md#renewing-a-lease-yourself",
+	"run": "run.md", "proxy": "proxy.md", "acquire": "leases.md#renewing-a-lease-yourself",
 	"consume": "rates.md#consume",
-	"why":     "troubleshooting.md#my-job-waits", "history": "history.md", "events": "history.md#audit-log",
+	"why":     "troubleshooting.md#my-job-waits", "history": "monitoring.md#history-and-audit-log", "events": "monitoring.md#audit-log",
 	"create": "definitions.md", "edit": "definitions.md", "template": "semaphores.md#templates",
 	"pause": "stepping-in.md#pausing-a-semaphore", "refill": "stepping-in.md#refilling-a-budget",
 	"revoke":  "stepping-in.md#freeing-a-stuck-permit-force-unlock",
 	"break":   "stepping-in.md#freeing-a-stuck-permit-force-unlock",
 	"promote": "stepping-in.md#serving-one-request-next", "topup": "stepping-in.md#topping-up-a-budget",
 	"undeclare": "stepping-in.md#handing-a-semaphore-back",
-	"export":    "limits-in-git.md", "import": "limits-in-git.md", "policy": "policies.md",
+	"export":    "definitions.md#keeping-limits-in-git", "import": "definitions.md#keeping-limits-in-git", "policy": "policies.md",
 	"policy new": "policy-writing.md", "policy check": "policy-writing.md",
 	"policy eval": "policy-writing.md", "policy test": "policy-writing.md",
 	"policy put": "policy-writing.md#uploading-a-policy", "policy versions": "policy-writing.md#replacing-a-policy",
 	"policy log":    "policy-writing.md#the-decision-log",
 	"policy shadow": "policy-writing.md#trying-a-change-as-a-shadow",
-	"serve":         "#flags-of-serve", "nodes": "redis-failures.md", "token": "security.md#tokens",
+	"serve":         "#flags-of-serve", "nodes": "redis.md#redis-failures", "token": "security.md#tokens",
 	"health":        "troubleshooting.md#nothing-is-granted",
 	"nodes recover": "data-loss.md#when-a-node-does-not-come-back", "nodes resume": "data-loss.md#ending-the-pause",
-	"upgrade": "upgrading.md", "move": "moving.md", "backup": "backups.md", "restore": "backups.md",
+	"upgrade": "upgrading.md", "move": "moving.md", "backup": "data-loss.md#backups", "restore": "data-loss.md#backups",
 }
 
 // commandTables returns a table for each group of permitd --help. Commands without a group join the last.

@@ -137,7 +137,7 @@ func (q *AcquireRequest) BuildAcquire(
 		a.Wait = time.Duration(*q.Wait)
 		if a.Wait > longestWait {
 			return a, BadRequest("wait", "wait may be up to %s; to wait longer, ask again. "+
-				"An acquire keeps its turn with stay and a key: see /docs/polling", Duration(longestWait))
+				"An acquire keeps its turn with stay and a key: see /docs/queue#polling-for-your-turn", Duration(longestWait))
 		}
 	}
 	var err error

@@ -158,7 +158,7 @@ func WithAdvice(r *http.Request, err error) error {
 		}
 	}
 	if path.Base(r.Pattern) == "acquire" && (e.Field == "async" || e.Field == "poll") {
-		advice = "to poll, send stay and a key; see /docs/polling"
+		advice = "to poll, send stay and a key; see /docs/queue#polling-for-your-turn"
 	}
 	if advice == "" {
 		return err

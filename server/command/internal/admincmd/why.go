@@ -57,7 +57,7 @@ func explainLostQuorum(r *cli.Remote, err error) error {
 		"If it alone is cut off from them, other servers still work.\n"+
 		"Start the nodes that have stopped, even if their data is gone.\n"+
 		"If a node runs, fix what its error says.\n"+
-		"See %s/docs/redis-failures#node-failure", err, strings.TrimRight(server, "/ "))
+		"See %s/docs/redis#node-failure", err, strings.TrimRight(server, "/ "))
 }
 
 // printWhy prints a paragraph for the steps of each explanation, one for its actions, and one for the note.
