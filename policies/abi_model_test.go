@@ -21,8 +21,8 @@ import (
 )
 
 // This file compares the functions that a module imports with a model of web/docs/policy-writing.md.
-// A random module calls several of them with random arguments, none of which repeats a value of the request, and stores each result in its
-// memory. Its whole memory and its answer must then be as the model has them.
+// A random module calls several of them with random arguments, none of which repeats a value of the request, and
+// stores each result in its memory. Its whole memory and its answer must then be as the model has them.
 
 // abiState is what the model knows during one call of configure or evaluate.
 type abiState struct {

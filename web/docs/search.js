@@ -79,8 +79,6 @@ async function loadSearch() {
 			// MiniSearch judges rarity within each field, and among headings even "job" is rare. So each word is also
 			// weighted by its rarity in the whole manual.
 			boostTerm: (/** @type {string} */ term) => Math.log(1 + index.documentCount / (1 + count(term))) ** 2,
-			// The FAQ is written in the words of those who ask.
-			boostDocument: (/** @type {string} */ id) => id.startsWith("faq#") ? 1.5 : 1,
 		})
 	}
 }
