@@ -245,15 +245,30 @@ func TestTheNewerOfTwoSettingsThatDoNotFitTogetherWins(t *testing.T) {
 	f.expect("limit 2")
 }
 
-func TestAHigherLimitWithoutARecordStaysWithAnErrorAtEachStart(t *testing.T) {
+// The limit was raised before the cluster kept records, as before an upgrade. It counts as a change by hand.
+func TestAHigherLimitWithoutARecordStaysUntilTheFileChangesItsLimit(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
-	must(f.client.Put(t.Context(), "db", client.Definition{Limit: 20}, 0))
-	for range 2 {
-		if problems, ok := errors.AsType[*Problems](f.start("a", dbFile("limit: 10"))); !ok || !problems.OnlyLimits {
-			t.Errorf("got %v, want Problems with OnlyLimits", problems)
-		}
-		f.expect("limit 20")
+	for name, importAgain := range map[string]func(f *fleet, server, text string) error{
+		"restart": (*fleet).start, "SIGHUP": (*fleet).reload,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFleet(t)
+			must(f.client.Put(t.Context(), "db", client.Definition{Limit: 20}, 0))
+			if problems, ok := errors.AsType[*Problems](f.start("a", dbFile("limit: 10"))); !ok || !problems.OnlyLimits {
+				t.Errorf("got %v, want Problems with OnlyLimits", problems)
+			}
+			f.expect("limit 20")
+
+			f.check(importAgain(f, "a", dbFile("limit: 10")))
+			f.expect("limit 20")
+			if got := strings.Join(f.warnings, "\n"); !strings.Contains(got, "db differs from the file") {
+				t.Errorf("got the warnings %q, want one that db differs", got)
+			}
+
+			f.check(importAgain(f, "a", dbFile("limit: 12")))
+			f.expect("limit 12")
+		})
 	}
 }
 

@@ -158,9 +158,10 @@ func (o *once) finish(ctx context.Context, im *Importer, entries []*definitionEn
 		maps.Copy(next, o.policies)
 	}
 	for _, e := range entries {
-		if e.refusedLimit > 0 || !(complete || e.applied) {
+		if !complete && !e.applied {
 			continue
 		}
+		// A higher limit that has stayed differs from this record, so later imports take it for a change by hand.
 		next[recordKey(e.section, e.name)] = e.record
 		if e.keptByHand {
 			asInFile := *e
