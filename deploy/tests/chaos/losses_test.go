@@ -81,7 +81,7 @@ var arrivals = []arrival{
 	{name: "a restarted leader after a report", run: (*lossCase).restartedLeaderAfterReport, mayNotWarn: true},
 	{
 		name: "a new server", run: (*lossCase).newServerFirst, mayNotWarn: true,
-		exception: "No server reports a forgotten lease",
+		exception: "Every server that knew of a lost lease",
 	},
 	{name: "all together", run: (*lossCase).allTogether},
 }
