@@ -235,8 +235,8 @@ func ciSteps(t *testing.T) []string {
 	var workflow struct {
 		Jobs map[string]struct{ Steps []struct{ Run, If string } }
 	}
-	err := yaml.Unmarshal([]byte(block("yaml")), &workflow)
-	steps := []string{block("sh")}
+	err := yaml.Unmarshal([]byte(block("yaml unchecked")), &workflow)
+	steps := []string{block("sh step.sh")}
 	for _, step := range workflow.Jobs["deploy"].Steps {
 		if step.Run != "" && step.If != "always()" {
 			steps = append(steps, step.Run)
