@@ -13,7 +13,7 @@ from ._blocks import current_worker, note_nesting, reuse_error
 from ._channel import Channel, closed_error
 from ._dropped import Site, calling_site
 from ._holding import AsyncHolding, Holding
-from ._lease import AsyncLease, Lease
+from ._lease import AsyncLease, AwaitableLease, Lease
 from ._loop import background_loop, run_and_wait, run_and_wait_if_possible, this_process
 from ._request import Asked, Consumed, ConsumeRequest, LostError, Request, ask, balances
 from ._servers import Servers
@@ -192,7 +192,8 @@ class Client(_BaseClient):
         if asked.has_exclusive_key:
             asked.worker = current_worker()
         note_nesting(asked, self._channel(background_loop()).scope)
-        return self._call(asked, lambda channel: Lease(channel, asked))
+        lease_type = AwaitableLease if asyncio._get_running_loop() else Lease
+        return self._call(asked, lambda channel: lease_type(channel, asked))
 
     def consume(self, semaphore: str, **request: Unpack[ConsumeRequest]) -> Consumed:
         """Charges the budgets of a semaphore without keeping a permit: a rate limit. Like acquire, but wait is 0 by default.

@@ -3,8 +3,9 @@
 import asyncio
 import operator
 import sys
+from collections.abc import Generator
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ._blocks import Block
 from ._channel import Channel
@@ -231,3 +232,14 @@ class Lease(_Held):
             raise TypeError("a lease of the blocking Client does not work with `async with`; in async code, use AsyncClient")
 
         __aexit__ = __aenter__  # Python calls __aenter__ only if both exist.
+
+
+class AwaitableLease(Lease):
+    """The Lease of a call in an event loop, where a program may write `await client.acquire(...)` by mistake.
+
+    Python's own TypeError would leave the program without the lease, so nobody would release it."""
+
+    def __await__(self) -> Generator[Any, None, Lease]:
+        self.__class__ = Lease  # type: ignore[assignment]  # Some programs await until the result is not awaitable.
+        yield from ()
+        return self

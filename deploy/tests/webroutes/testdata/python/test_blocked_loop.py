@@ -6,6 +6,7 @@ import inspect
 
 import permitd
 import pytest
+from support import await_equal, in_use
 
 
 def wait_in_vain(client, semaphore, **options):
@@ -72,3 +73,34 @@ def test_a_notebook_waits_in_spite_of_its_own_leases_and_those_of_earlier_cells(
 
     with permitd_client.acquire("gpu", limit=3):
         asyncio.run(cell())
+
+
+def test_a_mistaken_await_hands_the_lease_to_the_program(permitd_client):
+    async def main():
+        lease = await permitd_client.acquire("gpu", limit=1)
+        assert in_use("gpu") == 1
+        assert not inspect.isawaitable(lease)  # A loop that awaits until it has a plain result must end.
+        with pytest.raises(TypeError):
+            await lease.release()
+
+    asyncio.run(main())
+
+    assert in_use("gpu") == 0
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_a_mistaken_async_with_releases(permitd_client, is_awaited):
+    async def main():
+        lease = permitd_client.acquire("gpu", limit=1)
+        with pytest.raises(TypeError, match="use AsyncClient"):
+            async with await lease if is_awaited else lease:
+                pass
+
+    asyncio.run(main())
+
+    await_equal(lambda: in_use("gpu"), 0)
+
+
+def test_a_lease_is_not_awaitable_outside_an_event_loop(permitd_client):
+    with permitd_client.acquire("gpu", limit=1) as lease:
+        assert not inspect.isawaitable(lease)
