@@ -10,6 +10,7 @@ Django tells a middleware nothing about the end of a response, so the permits ar
 """
 
 import asyncio
+import functools
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -26,7 +27,7 @@ class DjangoMiddleware:
         MIDDLEWARE = [..., "permitd.DjangoMiddleware"]
 
     It answers Refused, adds the RateLimit headers, and holds a request's permits until the body has ended.
-    List it before each middleware that calls admit."""
+    A middleware that is listed before it gets its refusals answered too, but no permit and no headers for a success."""
 
     sync_capable = True
     async_capable = True
@@ -40,6 +41,7 @@ class DjangoMiddleware:
         # request_finished names no request. But under ASGI each request has a thread of its own, which gets the signal.
         self._thread = threading.local()
         import_module("django.core.signals").request_finished.connect(self._end_this_thread)
+        _answer_refusals_of_middlewares()
 
     def __call__(self, request: Any) -> Any:
         response = Response() if hasattr(request, "scope") else WSGIResponse()
@@ -97,6 +99,23 @@ class _Tie:
         self.response.end()
 
 
+@functools.cache  # Django loads its middlewares again for each test client.
+def _answer_refusals_of_middlewares() -> None:
+    """Wraps the function with which Django turns the exception of any middleware into a response.
+
+    Django has no hook for that, and a request that an outer middleware refuses never reaches DjangoMiddleware."""
+    handlers: Any = import_module("django.core.handlers.exception")
+    answer_other = getattr(handlers, "response_for_exception", None)
+    if not answer_other:  # Django does not document the function, so a later release may lack it.
+        return
+
+    @functools.wraps(answer_other)
+    def response_for_exception(request: Any, exc: Exception, *args: Any, **kwargs: Any) -> Any:
+        return _answer_to(exc) if isinstance(exc, Refused) else answer_other(request, exc, *args, **kwargs)
+
+    handlers.response_for_exception = response_for_exception
+
+
 def _answer_to(refused: Refused, replaced: Iterable[Header] = ()) -> Any:
     body, status, headers = answer_to(refused, replaced)
     return import_module("django.http").HttpResponse(body, status=status, headers=headers)
@@ -104,7 +123,7 @@ def _answer_to(refused: Refused, replaced: Iterable[Header] = ()) -> Any:
 
 def _complete(request: Any, answer: Any, response: Response) -> Any:
     """Adds the headers to answer, which is Django's HttpResponse, and ties the permits to its body and its request."""
-    if response.refused and answer.status_code == 500:  # Django calls process_exception only for a view's errors.
+    if response.refused and answer.status_code == 500:  # The application has caught the refusal as an error.
         failure, answer = answer, _answer_to(response.refused, answer.items())
         answer.cookies = failure.cookies
     response.begin()

@@ -87,14 +87,45 @@ def limiting(get_response):
     return middleware
 
 
-@pytest.mark.parametrize("client", [Client, AsyncClient])
-def test_a_refusal_in_a_middleware_replaces_the_500(client):
-    async def get_async():
-        return [await client(raise_request_exception=False).get("/") for _ in range(2)]
+@async_only_middleware
+def limiting_async(get_response):
+    searches = permitd.AsyncLimiter(permitd.AsyncClient(), "search", rate="1/h")
 
-    with override_settings(MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.limiting"]):
-        get = Client(raise_request_exception=False).get
-        success, refusal = [get("/"), get("/")] if client is Client else asyncio.run(get_async())
+    async def middleware(request):
+        await searches.admit("anna")
+        return HttpResponse("ok")
+
+    return middleware
+
+
+def limiting_with_own_500(get_response):
+    limit = limiting(get_response)
+
+    def middleware(request):
+        try:
+            return limit(request)
+        except Exception:
+            return HttpResponse("sorry", status=500)
+
+    return middleware
+
+
+@pytest.mark.parametrize("client", [Client, AsyncClient])
+@pytest.mark.parametrize(
+    "middleware",
+    [
+        [*MIDDLEWARE, f"{__name__}.limiting"],
+        [*MIDDLEWARE, f"{__name__}.limiting_with_own_500"],
+        [f"{__name__}.limiting", *MIDDLEWARE],
+        [f"{__name__}.limiting_async", *MIDDLEWARE],
+    ],
+)
+def test_a_refusal_in_a_middleware_is_a_429_in_any_order(client, middleware):
+    async def get_async():
+        return [await client().get("/") for _ in range(2)]
+
+    with override_settings(MIDDLEWARE=middleware):
+        success, refusal = [client().get("/") for _ in range(2)] if client is Client else asyncio.run(get_async())
 
     assert success.status_code == 200
     assert_refusal(refusal)
