@@ -78,7 +78,7 @@ var errNegativeCost = errors.New("a cost must not be negative")
 func (a *Admission) checkSettle(used int64) error {
 	switch {
 	case a.permit == nil:
-		return errors.New("only a Call with a Cost of at least 1 can be settled")
+		return errors.New("only a Call with a Cost can be settled")
 	case used < 0:
 		return errNegativeCost
 	case a.released.Load() && !a.byHandler:

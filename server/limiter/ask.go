@@ -32,14 +32,14 @@ func (a *Admission) decide(ctx context.Context, user string, call Call) (err err
 	if err != nil {
 		return err
 	}
-	if call.Cost < 0 { // The server would refuse it too, but does not see a cost that is owed.
+	if call.Cost != nil && *call.Cost < 0 { // The server would refuse it too, but does not see a cost that is owed.
 		return errNegativeCost
 	}
 	a.ctx = ctx
 	a.earlier = FromContext(ctx)
 	request := l.requestFor(call)
 	a.paid = request.Cost
-	needsPermit := l.options.Concurrency > 0 || call.Cost != 0
+	needsPermit := l.options.Concurrency > 0 || call.Cost != nil
 	if last := a.findEarlier(func(*Admission) bool { return true }); last == nil {
 		err = a.pay(request, needsPermit)
 	} else {

@@ -79,8 +79,9 @@ type Options struct {
 type Call struct {
 	// Rate replaces the user's earlier rate, as for a paid plan.
 	Rate string
-	// Cost is an estimate of at least 1, which [Admission.Settle] can correct. The request takes a lease for that.
-	Cost       int64
+	// Cost is an estimate, which [Admission.Settle] can correct. The request takes a lease for that. It is a pointer,
+	// as in new(int64(800)), because an estimate may be 0.
+	Cost       *int64
 	Costs      map[string]int64
 	Attributes map[string]string
 	Priority   int
@@ -129,7 +130,10 @@ func New(c *client.Client, name string, o Options) (*Limiter, error) {
 	}
 	o.Wait = cmp.Or(o.Wait, client.NoWait)
 	o.UnavailableAfter = cmp.Or(o.UnavailableAfter, limiting.UnavailableAfter)
-	o.Costs = withCost(maps.Clone(o.Costs), o.Cost)
+	o.Costs = maps.Clone(o.Costs)
+	if o.Cost > 0 {
+		o.Costs = withCost(o.Costs, o.Cost)
+	}
 	o.Attributes = maps.Clone(o.Attributes)
 	o.Log = nil // Limiters may differ in their logs.
 	l.options = o
@@ -196,15 +200,14 @@ func (l *Limiter) requestFor(call Call) client.Request {
 	if call.Attributes != nil {
 		r.Attributes = call.Attributes
 	}
-	r.Cost = withCost(r.Cost, call.Cost)
+	if call.Cost != nil {
+		r.Cost = withCost(r.Cost, *call.Cost)
+	}
 	return r
 }
 
-// withCost returns costs with this cost in requests, unless that is 0. It does not change its argument.
+// withCost returns costs with this cost in requests. It does not change its argument.
 func withCost(costs map[string]int64, cost int64) map[string]int64 {
-	if cost == 0 {
-		return costs
-	}
 	all := map[string]int64{}
 	maps.Copy(all, costs)
 	all[requests] = min(cost, costMax) // A caller's absurd cost must give 422, and not 500.

@@ -331,13 +331,13 @@ func TestSettleFailsAndLogsIfTheProgramIsWrong(t *testing.T) {
 		t.Cleanup(a.Release)
 		return a
 	}
-	released := admit(limiter.Call{Cost: 5})
+	released := admit(limiter.Call{Cost: new(int64(5))})
 	released.Release()
 
 	for want, settle := range map[string]func() error{
 		"a Call with a Cost": func() error { return admit(limiter.Call{}).Settle(1) },
 		"before Release":     func() error { return released.Settle(1) },
-		"not be negative":    func() error { return admit(limiter.Call{Cost: 5}).Settle(-1) },
+		"not be negative":    func() error { return admit(limiter.Call{Cost: new(int64(5))}).Settle(-1) },
 	} {
 		if err := settle(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
@@ -354,7 +354,7 @@ func TestSettleIsHarmlessAfterAHandlerHasReturned(t *testing.T) {
 	l := newLimiter(t, c, limiter.Options{Rate: "100/24h"})
 	var a *limiter.Admission
 	keep := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { a = limiter.FromContext(r.Context()) })
-	wantStatus(t, l.Handler(anna, keep, limiter.Call{Cost: 5}), http.StatusOK)
+	wantStatus(t, l.Handler(anna, keep, limiter.Call{Cost: new(int64(5))}), http.StatusOK)
 	awaitInUse(t, c, 0)
 
 	testenv.NoError(t, a.Settle(1))
@@ -367,7 +367,7 @@ func TestACostThatNoBurstHoldsGives422(t *testing.T) {
 		options := limiter.Options{Rate: "10/24h", Concurrency: concurrency}
 		for _, cost := range []int64{11, math.MaxInt64} {
 			l := newLimiter(t, permitdtest.Start(t).Client, options)
-			costly := l.Handler(anna, found, limiter.Call{Cost: cost})
+			costly := l.Handler(anna, found, limiter.Call{Cost: &cost})
 
 			wantStatus(t, costly, http.StatusUnprocessableEntity)
 			wantStatus(t, l.Handler(anna, costly), http.StatusUnprocessableEntity)

@@ -207,6 +207,11 @@ func settleEstimates(s *site) {
 			s.wantHeader(s.send(1, o).want(http.StatusOK), "RateLimit", `"requests";a=200;`)
 			s.wantLeftAfterRelease(user, wantLeft)
 		}
+
+		free := s.costing("free", 0)
+		free.Settle = new(int64(300))
+		s.wantHeader(s.send(1, free).want(http.StatusOK), "RateLimit", `"requests";a=1000;`)
+		s.wantLeftAfterRelease("free", 700)
 	}
 
 	s.useLimiter(options{Rate: thousand})

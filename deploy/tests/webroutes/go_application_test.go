@@ -85,8 +85,9 @@ func withOrder(route goRoute) http.HandlerFunc {
 		o := readOrder(r)
 		c, _ := goClients.LoadOrStore(o.Permitd, must(client.New(client.Config{URL: o.Permitd})))
 		call := o.Options.goCall()
+		cost := *cmp.Or(call.Cost, new(int64))
 		l := must(limiter.New(c.(*client.Client), o.Limiter, limiter.Options{
-			Rate: call.Rate, Wait: call.Wait, Cost: call.Cost, Costs: call.Costs, Attributes: call.Attributes,
+			Rate: call.Rate, Wait: call.Wait, Cost: cost, Costs: call.Costs, Attributes: call.Attributes,
 			Concurrency: o.Options.Concurrency, FailOpen: o.Options.FailOpen,
 			UnavailableAfter: must(time.ParseDuration(o.Options.UnavailableAfter)),
 		}))
@@ -110,7 +111,7 @@ func (o options) goCall() limiter.Call {
 	call := limiter.Call{Rate: o.Rate, Attributes: o.Attributes, Wait: must(time.ParseDuration(cmp.Or(o.Wait, "0")))}
 	switch cost := o.Cost.(type) {
 	case float64:
-		call.Cost = int64(cost)
+		call.Cost = new(int64(cost))
 	case map[string]any:
 		call.Costs = map[string]int64{}
 		for name, amount := range cost {
