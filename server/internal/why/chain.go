@@ -163,7 +163,7 @@ func (r *reader) setNextWaiter(f *finding, id string) {
 }
 
 func (r *reader) explainPaused(f *finding) {
-	f.sayPause()
+	f.sayPause(r.pausingTemplate(f.sem))
 	d := &f.sem.Definition
 	if d.Paused {
 		f.PausedBy, f.Reason = d.Pause.By, d.Pause.Reason
@@ -178,6 +178,19 @@ func (r *reader) explainPaused(f *finding) {
 	if d.EnabledSlots() == 0 {
 		r.offerEnabling(f)
 	}
+}
+
+// pausingTemplate returns the pattern of the template from which sem has its pause, or "" if there is none. The asker
+// need not see all names of that template, since the status of sem names it too.
+func (r *reader) pausingTemplate(sem *engine.Semaphore) string {
+	if !sem.Definition.Paused || sem.Template == "" {
+		return ""
+	}
+	t := r.template(sem.Template)
+	if !t.Definition.Paused || t.Definition.Pause != sem.Definition.Pause {
+		return ""
+	}
+	return sem.Template
 }
 
 func (r *reader) explainRecovering(f *finding) {

@@ -1,7 +1,6 @@
 package why
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 
@@ -30,10 +29,7 @@ func (r *reader) observedByTemplate(pattern string) string {
 	if !r.asker.Sees(pattern) {
 		return ""
 	}
-	t, err := r.source.Template(r.ctx, pattern)
-	if !errors.Is(err, semaphore.ErrUnknownTemplate) {
-		r.recordError(err)
-	}
+	t := r.template(pattern)
 	if t.Observed == nil {
 		return ""
 	}

@@ -81,6 +81,15 @@ func (r *reader) semaphore(name string) *engine.Semaphore {
 	return sem.InForce()
 }
 
+// template returns a template, or the zero value if there is none with that pattern.
+func (r *reader) template(pattern string) semaphore.Template {
+	t, err := r.source.Template(r.ctx, pattern)
+	if !errors.Is(err, semaphore.ErrUnknownTemplate) {
+		r.recordError(err)
+	}
+	return t
+}
+
 // leases yields the held leases of a semaphore, or of all with "", the oldest first.
 func (r *reader) leases(name string) iter.Seq[*engine.LeaseInfo] {
 	return func(yield func(*engine.LeaseInfo) bool) {

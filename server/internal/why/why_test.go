@@ -289,6 +289,22 @@ func TestAWaiterThatIsAwayIsNotBlamedOnHolders(t *testing.T) {
 	}
 }
 
+func TestAPauseOfOneNameIsNotBlamedOnItsTemplate(t *testing.T) {
+	t.Parallel()
+	for _, isTemplatePaused := range []bool{false, true} {
+		s := newScene(t)
+		_, _, err := s.state.PutTemplate(s.now, time.Now().Add(-time.Hour), "ci/*",
+			engine.Definition{Limit: 1, Paused: isTemplatePaused}, engine.Condition{}, "ops")
+		s.must(nil, err)
+		_, _, err = s.state.SetPausedWith(s.now, time.Now(), "ci/main", true, "a red build", engine.Condition{}, "anna")
+		s.must(nil, err)
+
+		if got := textOf(s.why("ci/main")); !strings.Contains(got, "ci/main was paused") {
+			t.Errorf("got %q, want the pause of ci/main itself", got)
+		}
+	}
+}
+
 func TestALeaseOfSeveralSemaphoresIsFoundAtTheCapOfItsShare(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)

@@ -153,10 +153,14 @@ func (f *finding) sayRecovery() {
 	}
 }
 
-// sayPause says whether a semaphore is paused, and whether it has no enabled slot.
-func (f *finding) sayPause() {
+// sayPause says whether a semaphore is paused, and whether it has no enabled slot. template is the pattern of the
+// template from which it has its pause, or "".
+func (f *finding) sayPause(template string) {
 	d := &f.sem.Definition
-	if d.Paused {
+	switch {
+	case template != "":
+		f.say("%s", pauseSentence(f.Semaphore+" follows the template "+template+", which", d.Pause))
+	case d.Paused:
 		f.say("%s", pauseSentence(f.Semaphore, d.Pause))
 	}
 	if d.EnabledSlots() == 0 {
@@ -164,11 +168,11 @@ func (f *finding) sayPause() {
 	}
 }
 
-func pauseSentence(name string, p semaphore.Pause) string {
+func pauseSentence(subject string, p semaphore.Pause) string {
 	if p.At == 0 {
-		return name + " is paused; permitd events may show by whom."
+		return subject + " is paused; permitd events may show by whom."
 	}
-	text := fmt.Sprintf("%s was paused %s ago", name, durationText(time.Since(time.UnixMilli(p.At))))
+	text := fmt.Sprintf("%s was paused %s ago", subject, durationText(time.Since(time.UnixMilli(p.At))))
 	if p.By != "" && p.By != auth.Everyone.Name {
 		text += " by " + p.By
 	}
