@@ -131,6 +131,7 @@ func TestYAMLErrorsNameTheValueAndTheLine(t *testing.T) {
 		"a: {}\n---\na: {}":                   "line 3: a is already defined in line 1",
 		"a: {names: [!x y]}":                  "put the value in quotes",
 		"a: {}\ncaf\xe9: {}":                  "line 2: invalid text",
+		"a\x00:\x00":                          "UTF-16 without a byte order mark",
 		"a:\u00a0{}\nb: {}":                   "no-break spaces",
 		"a:\n\tlimit: 1":                      "not tabs",
 		"a: &a {<<: [*a, *a]}":                "nested",

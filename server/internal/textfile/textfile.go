@@ -25,8 +25,12 @@ func Decode(file []byte) (string, error) {
 	number := 0
 	for line := range strings.Lines(text) {
 		number++
+		if strings.ContainsRune(line, 0) {
+			const cause = "a NUL character, as in UTF-16 without a byte order mark"
+			return "", fmt.Errorf("line %d: invalid text: %s; save the file as UTF-8", number, cause)
+		}
 		// RuneError also stands for invalid UTF-8, and for what the decoder has found damaged in UTF-16.
-		if strings.ContainsRune(line, 0) || !isUTF8 && strings.ContainsRune(line, utf8.RuneError) {
+		if !isUTF8 && strings.ContainsRune(line, utf8.RuneError) {
 			return "", fmt.Errorf("line %d: invalid text: save the file as UTF-8", number)
 		}
 	}
