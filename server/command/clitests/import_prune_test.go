@@ -180,12 +180,12 @@ would skip the template ci/one/*: ci/one/1 is paused
 
 	// The real import does what the dry run announced.
 	r := permitd(t, file, "import", "-", "--prune", "--prefix", "ci/", "--url", url)
-	const anew = "permitd: warning: once it is removed, a caller can create NAME again, with a limit of its own\n"
 	const kept = "permitd: warning: line 1: other: the server has the FIELD builtin:size, which the file lacks, " +
 		"and keeps it; to remove it, write `FIELD: null`\n"
 	want := "permitd: warning: line 1: ci/kept: ci/kept no longer asks the policy builtin:size\n" +
 		strings.ReplaceAll(kept, "FIELD", "policy") + strings.ReplaceAll(kept, "FIELD", "shadow") +
-		strings.Replace(anew, "NAME", "ci/old", 1) + strings.Replace(anew, "NAME", "ci/old/*", 1)
+		"permitd: warning: once they are removed, a caller can create these again, with a limit of its own: " +
+		"ci/old, ci/old/*\n"
 	if r.code != 0 || r.stderr != want {
 		t.Errorf("got the exit code %d and %q, want 0 and %q", r.code, r.stderr, want)
 	}

@@ -28,6 +28,8 @@ type removal struct {
 	// tried says that delete has run, and err is its result.
 	tried bool
 	err   error
+	// isReported says that finishRemoval has reported the removal as made, or in a dry run as planned.
+	isReported bool
 }
 
 // CheckNotEmpty refuses to prune by a file that would remove everything: a failed export, or another team's file.
@@ -131,6 +133,7 @@ func (im *Importer) planRemovals(
 // remove makes the removals, or in a dry run reports them. Like writeEntries, it makes those of a batch at the same
 // time until any fails, and from then on one by one. After a failure, it only reports what it has removed already.
 func (im *Importer) remove(ctx context.Context, checker *bindingChecker, removals []*removal, pins pinPlan) error {
+	defer im.warnOfUnguardedNames(removals)
 	isConcurrent := !im.DryRun
 	for batch := range independentBatches(removals, isRemovedBefore) {
 		isConcurrent = isConcurrent && deleteConcurrently(ctx, checker.client, batch) == nil
@@ -193,13 +196,27 @@ func (im *Importer) finishRemoval(ctx context.Context, checker *bindingChecker, 
 		}
 		return nil
 	}
-	if r.successor == nil {
-		im.Warn(fmt.Sprintf("once it is removed, a caller can create %s again, with a limit of its own", r.name))
-	}
+	r.isReported = true
 	after := cmp.Or(r.successor, &client.Template{}).Definition
 	im.warnAll(lint.Forgotten(r.name, r.definition, after, r.balances))
 	im.warnAll(lint.Lifted(r.name, r.definition, after))
 	return nil
+}
+
+// warnOfUnguardedNames gives one warning for all removals after which no template covers the name.
+func (im *Importer) warnOfUnguardedNames(removals []*removal) {
+	var names lint.Names
+	for _, r := range removals {
+		if r.isReported && r.successor == nil {
+			names.Shown = append(names.Shown, r.name)
+		}
+	}
+	switch {
+	case len(names.Shown) == 1:
+		im.Warn(fmt.Sprintf("once it is removed, a caller can create %s again, with a limit of its own", names))
+	case len(names.Shown) > 1:
+		im.Warn(fmt.Sprint("once they are removed, a caller can create these again, with a limit of its own: ", names))
+	}
 }
 
 // settlePins removes the pins that this import gave a skipped name, and warns of the pins that the name had before.
