@@ -9,11 +9,9 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/server/client"
@@ -119,7 +117,7 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 			patterns = append(patterns, t.Pattern)
 		}
 	}
-	templates, err := refillEach(cmd, patterns, func(pattern string) (*client.KeptSpent, error) {
+	templates, err := refillEach(ctx, cmd, patterns, func(pattern string) (*client.KeptSpent, error) {
 		filled, err := c.RefillTemplate(ctx, pattern, client.Refill{})
 		return filled.KeptSpent, err
 	})
@@ -144,7 +142,7 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 	semaphores := []string{}
 	// The declared quotas must not wait for the names of 50,000 visitors.
 	for _, names := range [][]string{declared, others} {
-		filled, err := refillEach(cmd, names, func(name string) (*client.KeptSpent, error) {
+		filled, err := refillEach(ctx, cmd, names, func(name string) (*client.KeptSpent, error) {
 			filled, err := c.Refill(ctx, name, client.Refill{})
 			return filled.KeptSpent, err
 		})
@@ -167,43 +165,38 @@ func refillAll(ctx context.Context, r *cli.Remote, cmd *cobra.Command, c *client
 	return nil
 }
 
-// refillWorkers is how many refills are under way together, so that they share writes.
-const refillWorkers = 8
-
 // refillEach calls refill for each name, and returns the names that still exist. It makes several calls at the same
 // time until one is refused as too many, and from then on one by one.
 func refillEach(
-	cmd *cobra.Command, names []string, refill func(name string) (*client.KeptSpent, error),
+	ctx context.Context, cmd *cobra.Command, names []string, refill func(name string) (*client.KeptSpent, error),
 ) (filled []string, failure error) {
 	type result struct {
+		name    string
 		isFinal bool
 		kept    *client.KeptSpent
 		err     error
 	}
-	results := make([]result, len(names))
-	var hasFailed atomic.Bool
-	var workers errgroup.Group
-	workers.SetLimit(refillWorkers)
-	for i := 0; i < len(names) && !hasFailed.Load(); i++ {
-		workers.Go(func() error {
-			kept, err := refill(names[i])
-			p, isProblem := errors.AsType[*client.Problem](err)
-			results[i] = result{isFinal: !isProblem || p.Status != http.StatusTooManyRequests, kept: kept, err: err}
-			if err != nil && !isGone(err) {
-				hasFailed.Store(true)
-			}
-			return nil
-		})
+	var results []*result
+	for _, name := range names {
+		results = append(results, &result{name: name})
 	}
-	_ = workers.Wait() // The errors are in the results.
-	filled = []string{}
-	for i, r := range results {
-		if !r.isFinal && failure == nil {
-			r.kept, r.err = refill(names[i])
+	_ = cli.TryConcurrently(ctx, results, func(r *result) error { // The errors are in the results.
+		r.kept, r.err = refill(r.name)
+		p, isProblem := errors.AsType[*client.Problem](r.err)
+		r.isFinal = !isProblem || p.Status != http.StatusTooManyRequests
+		if isGone(r.err) {
+			return nil
 		}
-		warnOfKeptSpent(cmd, names[i], r.kept)
+		return r.err
+	})
+	filled = []string{}
+	for _, r := range results {
+		if !r.isFinal && failure == nil {
+			r.kept, r.err = refill(r.name)
+		}
+		warnOfKeptSpent(cmd, r.name, r.kept)
 		if r.err == nil {
-			filled = append(filled, names[i])
+			filled = append(filled, r.name)
 		} else if !isGone(r.err) {
 			failure = cmp.Or(failure, r.err)
 		}

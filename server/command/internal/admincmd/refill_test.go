@@ -36,7 +36,7 @@ func TestRefillsRunSideBySideAndOnlyARefusedOneIsRepeated(t *testing.T) {
 			defer release()
 			var calls atomic.Int64
 
-			got, err := refillEach(&cobra.Command{}, names, func(name string) (*client.KeptSpent, error) {
+			got, err := refillEach(t.Context(), &cobra.Command{}, names, func(name string) (*client.KeptSpent, error) {
 				if name == "l" {
 					release()
 				}

@@ -9,6 +9,7 @@
 //	warnings.go          input that is valid, but probably a mistake
 //	wants.go             the mistakes in NAME[=PERMITS]...
 //	remote.go            the connection to a server
+//	concurrent.go        many calls side by side
 //	request_flags.go     the flags of a request for permits
 //	stdio.go, table.go   input, questions, JSON and tables
 //	progress.go          the status line during a wait

@@ -5,19 +5,14 @@ import (
 	"net/http"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/command/internal/cli"
 	"github.com/permitd/permitd/server/internal/callopt"
 )
 
-const (
-	// prefetchWorkers is how many entries are fetched at once. A server admits 16 large requests at once.
-	prefetchWorkers = 8
-	// prefetchSharesMax is the most share_budgets of an entry that is prefetched. Several larger ones could fill a
-	// small server's memory.
-	prefetchSharesMax = 100
-)
+// prefetchSharesMax is the most share_budgets of an entry that is prefetched. Several larger ones could fill a small
+// server's memory.
+const prefetchSharesMax = 100
 
 // prefetch speeds up Importer.check, which needs up to three round trips for each entry. It makes them for several
 // entries at once, and stores the answers in the entries. It reports nothing, and gives up when the server fails or is
@@ -32,20 +27,17 @@ func (im *Importer) prefetch(
 	})
 }
 
-// tryConcurrently calls try for each eligible item, for prefetchWorkers at a time and without retries. It begins no
-// further call after the first error, and returns that error when all calls have ended.
+// tryConcurrently is cli.TryConcurrently for the eligible items, and without retries.
 func tryConcurrently[T any](
 	ctx context.Context, items []T, isEligible func(T) bool, try func(context.Context, T) error,
 ) error {
 	ctx = callopt.WithRetry(ctx, nil) // This turns retries off.
-	workers, untilFailure := errgroup.WithContext(ctx)
-	workers.SetLimit(prefetchWorkers)
-	for _, item := range items {
-		if untilFailure.Err() == nil && isEligible(item) {
-			workers.Go(func() error { return try(ctx, item) })
+	return cli.TryConcurrently(ctx, items, func(item T) error {
+		if !isEligible(item) {
+			return nil
 		}
-	}
-	return workers.Wait()
+		return try(ctx, item)
+	})
 }
 
 // prefetchEntry loads e, and has the server validate its definition, both as written and as merged with the server's.

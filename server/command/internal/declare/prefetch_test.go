@@ -17,9 +17,10 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/client/permitdtest"
+	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// An import has the server validate each entry with a PUT. It sends up to prefetchWorkers of those at the same time,
+// An import has the server validate each entry with a PUT. It sends several of those at the same time,
 // and must still report in the order of the entries.
 
 // throughGateway returns a client of a new server. The gateway answers the n-th PUT with 429 unless admit(n) lets it
@@ -71,7 +72,7 @@ func TestEntriesAreCheckedSideBySideAndReportedInOrder(t *testing.T) {
 		if n == 40 {
 			release()
 		}
-		if n < prefetchWorkers { // The first entries are answered last.
+		if n < cli.ConcurrentCalls { // The first entries are answered last.
 			<-waiting.Done()
 		}
 		return true
