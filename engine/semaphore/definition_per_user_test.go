@@ -117,3 +117,20 @@ func TestNeitherWarningsNorTheLogNameAVisitor(t *testing.T) {
 		})
 	}
 }
+
+// A process that does not say PerUser has created the name. The limiter's request changes nothing else about it.
+func TestANameThatALimiterJoinsStaysPersonalAfterAFailover(t *testing.T) {
+	t.Parallel()
+	w := newWorkload(t)
+	request := Acquire{Wants: []Want{{Semaphore: "search/anna", Permits: 1}}, TTL: Never, Limit: 2}
+	w.acquireNow(request)
+	w.failover()
+
+	request.PerUser = true
+	w.acquireNow(request)
+	w.failover()
+
+	if got := w.state.KindOf("search/anna"); got != NameOfLimiter {
+		t.Errorf("got the kind %v, want %v", got, NameOfLimiter)
+	}
+}
