@@ -33,7 +33,7 @@ var languagePages = []languagePage{
 		installer:    "mvn",
 		checkRelease: `cmp "$DIST"/permitd_0.0.1_java_sources.jar "${installed%/*/*}"/0.0.1/permitd-0.0.1-sources.jar`,
 	},
-	{file: "../docs/go.md", emptyProject: "go mod init example/export"},
+	{file: "../docs/go.md", emptyProject: "go mod init example/export", more: "../testdata/projects/go.md"},
 	{
 		file:         "../docs/python.md",
 		emptyProject: "python -m venv --without-pip .env && . .env/bin/activate && export PIP_PYTHON=$PWD/.env/bin/python",
@@ -110,11 +110,11 @@ func TestTheProgramAndEachClientInstallAsTheManualSays(t *testing.T) {
 			r := newProject(t)
 			r.script(page.emptyProject)
 			r.followFile(page.file)
-			if page.uninstall == "" {
-				return
-			}
 			if page.more != "" {
 				r.followAll(page.more, blocksOf(readPage(t, page.more)))
+			}
+			if page.uninstall == "" {
+				return
 			}
 
 			// Change to the release files, and repeat the commands of the section Testing.

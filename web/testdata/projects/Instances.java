@@ -1,6 +1,6 @@
 import io.github.permitd.*;
 
-/** Runs the programs of docs/java.md in the project that the page sets up. */
+/** Runs the program of docs/java.md, and a scheduled job, in the project that the page sets up. */
 public class Instances {
   public static void main(String[] args) throws InterruptedException {
     Export.main(args);
@@ -10,9 +10,17 @@ public class Instances {
         System.out.println(semaphore + ":");
         // Each instance's clock is so far behind that the one before it has finished.
         for (Permitd instance : new Permitd[] {first, second, third}) {
-          Report.tick(instance.semaphore(semaphore));
+          tick(instance.semaphore(semaphore));
         }
       }
     }
+  }
+
+  static void tick(RemoteSemaphore reports) {
+    reports.tryAcquire().ifPresent(lease -> {
+      try (lease) {
+        System.out.println("sending the report");
+      }
+    });
   }
 }
