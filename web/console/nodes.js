@@ -77,7 +77,7 @@ function Answer({of: {items, quorum, resting_ms: restingMs, limits_only_ms: limi
   }
   if (restingMs) {
     return html`<b class="warn">${pauseText(restingMs, limitsOnlyMs)}</b> The nodes may have lost data, and earlier leases must
-      ${" "}end first. <a href="docs/data-loss">What to do</a>`
+      ${" "}end first. <a href="docs/data-loss#data-loss-and-the-recovery-pause">What to do</a>`
   }
   if (awaitsSave) {
     return html`<b class="warn">Semaphores with a quota grant nothing until Redis has saved a snapshot.</b>

@@ -131,7 +131,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 	t.Parallel()
 	v := openTab(t, serve(t).url+"/docs/")
 	for query, want := range map[string]string{
-		"websocket":              "channel#websocket-lease-channel",
+		"websocket":              "channel#websocket-and-hold-streams",
 		"mutex":                  "limits#a-distributed-lock-or-mutex",
 		"429":                    "troubleshooting#callers-get-429-too-many-requests",
 		"connection refused":     "troubleshooting#connection-refused-or-no-answer",
@@ -150,7 +150,7 @@ func TestTheFirstHitIsThePassageThatPeopleWant(t *testing.T) {
 		"logs":                   "monitoring#logs",
 		"stuck permit":           "stepping-in#freeing-a-stuck-permit-force-unlock",
 		"force unlock":           "stepping-in#freeing-a-stuck-permit-force-unlock",
-		"brute force":            "web-routes#a-limit-on-failed-logins",
+		"brute force":            "web-routes#a-login-limit",
 		"health check":           "operating#health-checks",
 		"fencin":                 "leases#fencing-tokens", // half typed
 	} {
