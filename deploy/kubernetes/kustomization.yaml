@@ -1,4 +1,4 @@
-# Name your image below, and apply with `kubectl apply -k`. The steps are in web/docs/operating.md.
+# Name your image below, and apply with `kubectl apply -k`. The steps are in web/docs/operating.md#kubernetes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -159,7 +159,7 @@ func (sem *semaphore) rateMismatch() *Error {
 		Field:     "rate",
 		Semaphore: sem.name,
 		Detail: fmt.Sprintf("%s has %s, and only the user who created it may name another; leave the rate out, "+
-			"or see /docs/rates#naming-the-rate-in-a-request", sem.name, current),
+			"or see /docs/rates#rates-that-requests-name", sem.name, current),
 	}
 }
 

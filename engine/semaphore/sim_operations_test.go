@@ -291,7 +291,7 @@ func (g *generator) correctCost(l *modelLease, used map[string]int64, sure bool)
 	}
 }
 
-// longestBackoff returns for how long the holder of l may close b, as the manual (budgets.md) says.
+// longestBackoff returns for how long the holder of l may close b, as the manual (rates.md) says.
 func (g *generator) longestBackoff(l *modelLease, b *book, deliberate bool) time.Duration {
 	expected := func(b *book) (most time.Duration, isPlain bool) {
 		if own := b.LimitsOrNone().BackoffMax; own != nil {

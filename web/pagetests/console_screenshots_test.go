@@ -108,7 +108,7 @@ func (v *browserTab) shoot(name string, height int64) {
 }
 
 // `make screenshots` runs this test with the flag -screenshots. Without the flag, the test only checks that the pages
-// show what console.md says.
+// show what stepping-in.md says.
 func TestTheSceneOfTheScreenshotsShowsWhatTheManualSays(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)

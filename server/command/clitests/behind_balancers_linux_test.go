@@ -29,9 +29,9 @@ func TestTheShippedBalancersBlockFewPortsUnderSteadyCalls(t *testing.T) {
 	const callers, callsEach = 20, 100
 	const blockedMax = callers * callsEach / 4
 	for name, start := range map[string]func(*testing.T, string) string{
-		"nginx.conf":       startShippedNginx,
+		"nginx.conf":   startShippedNginx,
 		"operating.md": startNginxOfTheManualWithUpstream,
-		"haproxy.cfg":      startShippedHAProxy,
+		"haproxy.cfg":  startShippedHAProxy,
 	} {
 		for callerKind, idleConnections := range map[string]int{"kept connections": callers, "one call each": -1} {
 			t.Run(name+"/"+callerKind, func(t *testing.T) {

@@ -51,12 +51,12 @@ func TestPermitdBehavesTheSameBehindEachProxy(t *testing.T) {
 		}
 	}
 	for name, proxy := range map[string]frontProxy{
-		"nginx.conf":       {start: startShippedNginx},
-		"haproxy.cfg":      {start: startShippedHAProxy, checksHealth: true},
-		"consume slots":    {start: startHAProxyWithConsumeSlots, checksHealth: true},
-		"operating.md": {start: startNginxOfTheManual},
-		"sign-in":          {start: startSignInMock},
-		"Apache":           {start: startApacheMock, hidesHangUps: true},
+		"nginx.conf":    {start: startShippedNginx},
+		"haproxy.cfg":   {start: startShippedHAProxy, checksHealth: true},
+		"consume slots": {start: startHAProxyWithConsumeSlots, checksHealth: true},
+		"operating.md":  {start: startNginxOfTheManual},
+		"sign-in":       {start: startSignInMock},
+		"Apache":        {start: startApacheMock, hidesHangUps: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -312,14 +312,15 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for _, test := range []struct {
-		onLost, command string
-		code            int
+		flag, command string
+		code          int
 	}{
-		{"term", "trap 'exit 5' TERM; echo on; while :; do sleep 0.01; done", 79},
-		{"kill", "trap '' TERM; echo on; while :; do sleep 0.01; done", 79},
-		{"ignore", "echo on; until [ -e $FILE ]; do sleep 0.01; done; exit 3", 3},
+		{"--on-lost=term", "trap 'exit 5' TERM; echo on; while :; do sleep 0.01; done", 79},
+		{"--on-lost=kill", "trap '' TERM; echo on; while :; do sleep 0.01; done", 79},
+		{"--on-lost=ignore", "echo on; until [ -e $FILE ]; do sleep 0.01; done; exit 3", 3},
+		{"--quiet", "echo on; while :; do sleep 0.01; done", 79}, // Cron mails only what is printed.
 	} {
-		cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, "--on-lost", test.onLost, "-c", test.command)
+		cmd := newProcess(t, "run", "job", "--limit", "1", "--url", url, test.flag, "-c", test.command)
 		file := filepath.Join(t.TempDir(), "go")
 		cmd.Env = append(cmd.Env, "FILE="+file)
 		var stderr testio.Buffer
@@ -334,7 +335,7 @@ func TestALostLeaseStopsTheCommand(t *testing.T) {
 		status := awaitEnd(t, cmd)
 		if status.ExitStatus() != test.code {
 			t.Errorf("%s: run ended with %v, want exit status %d: %s",
-				test.onLost, cmd.ProcessState, test.code, &stderr)
+				test.flag, cmd.ProcessState, test.code, &stderr)
 		}
 	}
 }

@@ -71,6 +71,11 @@ func TestCommandsRefuseAQuotaThatWouldMissItsCost(t *testing.T) {
 		}
 	}
 	expectAt(t, url, "create i --quota tokens=5M/day --quota monthly=99M/month", cli.ExitUsage, "monthly is charged 1")
+
+	// The advice to count requests works also where no budget has that name.
+	mustRunAll(t, url, "create calls --budget tokens=5M/h --quota daily=1/month,counts=requests",
+		"consume calls --cost tokens=800")
+	expectAt(t, url, "consume calls --cost tokens=800 --cost requests=2", cli.ExitUsage, "the request costs 2")
 }
 
 func TestAFileWithADoubtfulCountsLoadsWithAWarningAndCanBeEdited(t *testing.T) {

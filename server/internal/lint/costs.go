@@ -25,7 +25,8 @@ func (d *definition) checkCosts(w *warnings) {
 	}
 	for _, name := range costs {
 		if cost := d.costMeantBy(name, costs); cost != "" {
-			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; set counts to %[2]s, or to %[1]s if you mean that"
+			const text = "the quota %s is charged 1 for each request, whatever it costs in %s; " +
+				"set counts to %[2]s, or to requests if it should count calls"
 			w.add(fmt.Sprintf(text, name, cost), "budgets", name)
 		}
 	}

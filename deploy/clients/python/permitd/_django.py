@@ -27,7 +27,8 @@ class DjangoMiddleware:
         MIDDLEWARE = [..., "permitd.DjangoMiddleware"]
 
     It answers Refused, adds the RateLimit headers, and holds a request's permits until the body has ended.
-    A middleware that is listed before it gets its refusals answered too, but no permit and no headers for a success."""
+    List it before each middleware that calls admit. An earlier one gets its refusals answered, but cannot use
+    concurrency or settle."""
 
     sync_capable = True
     async_capable = True

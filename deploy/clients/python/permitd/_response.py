@@ -31,7 +31,7 @@ BODY_HEADERS = ("content-type", "content-length", "content-encoding", "transfer-
 
 ADD_MIDDLEWARE = (
     "app.add_middleware(permitd.ASGIMiddleware) in FastAPI, permitd.init_flask(app) in Flask, "
-    '"permitd.DjangoMiddleware" in Django, or permitd.WSGIMiddleware'
+    '"permitd.DjangoMiddleware" before your own middlewares in Django, or permitd.WSGIMiddleware'
 )
 UNAWAITED = "AsyncLimiter.admit was never awaited, so it limited nothing: await it, or use a Limiter in a plain def"
 

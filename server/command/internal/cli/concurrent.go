@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 
 	"golang.org/x/sync/errgroup"
@@ -20,5 +21,5 @@ func TryConcurrently[T any](ctx context.Context, items []T, try func(T) error) e
 			workers.Go(func() error { return try(item) })
 		}
 	}
-	return workers.Wait()
+	return cmp.Or(workers.Wait(), ctx.Err())
 }

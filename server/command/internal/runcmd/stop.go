@@ -205,7 +205,7 @@ func (r *runOptions) reportLoss(
 	sinceRenewal, err := lease.Silence()
 	left := lease.Validity()
 	switch {
-	case r.quiet:
+	case r.quiet && r.onLost == "ignore": // A loss that stops the job is an error, and no warning.
 	case cause != nil && cause.Reason != client.ReasonExpired:
 		cli.PrintNotice(stderr, "%v; %s", cause, action)
 	case lease.Expiring():
