@@ -99,6 +99,9 @@ var newcomersQuestions = map[string]string{
 
 	"limit openai tokens per minute across workers": "model-apis#openai-and-other-model-apis",
 
+	"what happens if the server goes down": "guarantees#outages",
+	"change a limit without restart":       "semaphores#changing-a-semaphore",
+
 	"two clients hold same lock": "troubleshooting#more-runs-than-the-limit-allows-or-two-clients-hold-one-lock",
 }
 
