@@ -260,7 +260,8 @@ func (b *bucket) add(tokens int64) {
 // unless the debt is larger already, and returns the tokens that did not fit.
 func (b *bucket) spend(tokens, debtMax int64) (uncharged int64) {
 	before := b.Balance
-	if uncharged = max(0, tokens-max(0, before+debtMax)); uncharged > 0 {
+	uncharged = max(0, tokens-max(0, before+debtMax))
+	if uncharged > 0 && before >= -debtMax { // The debt is now exactly debtMax.
 		b.Fraction = 0
 	}
 	b.add(uncharged - tokens)

@@ -27,3 +27,25 @@ func TestBucketsAreExact(t *testing.T) {
 		t.Errorf("a slow rate has it at %v", at)
 	}
 }
+
+// A guest's report may leave a debt of 10. The bucket also has 0.4 of its next token.
+func TestAReportTakesABucketDownToTheLargestDebtAndNoFurther(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		before, wantBalance int64
+		wantFraction        uint64
+	}{
+		"a bucket with tokens":   {5, -10, 0},
+		"a debt of 9.6":          {-10, -10, 0},
+		"a debt that is too big": {-11, -11, 400},
+	} {
+		b := bucket{Balance: test.before, Fraction: 400, rule: &rule{Budget: Budget{Amount: 3, Per: 1000, Burst: 10}}}
+
+		b.spend(100, 10)
+
+		if b.Balance != test.wantBalance || b.Fraction != test.wantFraction {
+			t.Errorf("%s: got the balance %d and the fraction %d, want %d and %d",
+				name, b.Balance, b.Fraction, test.wantBalance, test.wantFraction)
+		}
+	}
+}
