@@ -195,7 +195,7 @@ func TestAnOperatorFindsTheDeadNodesOfALostQuorum(t *testing.T) {
 		later.pictures("nodes")
 		later.click("What to do")
 		later.waitUntil(`document.querySelector("#node-failure:target")`)
-		later.waitForText("Start the node again")
+		later.waitForText("Start a failed node again")
 		i.setMajorityDown(false)
 		earlier.waitForText("Live", "3 of 3 nodes")
 		earlier.waitUntil(`!document.querySelector(".outage, .stale")`)

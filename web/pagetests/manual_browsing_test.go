@@ -18,8 +18,7 @@ func TestTheDocumentationLooksLikeTheConsole(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	v := openTab(t, s.url+"/docs/")
-	v.waitForText("Manual", "Start", "Concepts", "Guides", "APIs and languages",
-		"Production", "Maintenance", "When it fails", "Reference")
+	v.waitForText("Manual", "Start", "Concepts", "Calling permitd", "Guides", "Operating", "Reference")
 	v.pictures("docs")
 
 	// A command looks different from its output, and a selection leaves out the prompts.
