@@ -129,6 +129,9 @@ func hasSameBalances(a, b *Definition) bool {
 		return maps.EqualFunc(a, b, func(Budget, Budget) bool { return true })
 	}
 	la, lb := a.LimitsOrNone(), b.LimitsOrNone()
+	if la == lb { // An addition keeps the Limits, so a template's new name need not compare a thousand tenants.
+		return a.ShareBy == b.ShareBy
+	}
 	return a.ShareBy == b.ShareBy && sameNames(la.Budgets, lb.Budgets) &&
 		maps.EqualFunc(la.ShareBudgets, lb.ShareBudgets, sameNames)
 }

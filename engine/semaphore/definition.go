@@ -185,7 +185,7 @@ func (s *State) reviseBudgets(sem *semaphore, old *Limits) {
 	if sem.shares != nil {
 		maps.DeleteFunc(sem.shares.scarce, func(name string, _ bool) bool { return l.Budgets[name] == Budget{} })
 	}
-	if !maps.EqualFunc(l.ShareBudgets, old.ShareBudgets, maps.Equal) {
+	if l != old && !maps.EqualFunc(l.ShareBudgets, old.ShareBudgets, maps.Equal) {
 		s.ledger.Redefine()
 		s.updateShareCandidates(sem)
 	}

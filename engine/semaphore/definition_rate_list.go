@@ -87,11 +87,14 @@ func rateBudgetName(i int) string {
 // budgetsOfRates returns a budget for each rate, by name. Each gets the next name of rateBudgetName that no budget of
 // d has.
 func budgetsOfRates(rates []Budget, d *Definition) map[string]Budget {
+	budgets := make(map[string]Budget, len(rates))
+	if len(rates) == 0 {
+		return budgets
+	}
 	taken := map[string]bool{}
 	for name := range d.AllBudgets {
 		taken[name] = true
 	}
-	budgets := make(map[string]Budget, len(rates))
 	for i := 0; len(budgets) < len(rates); i++ {
 		b := rates[len(budgets)] // This is the first rate that has no name yet.
 		// A budget counts the cost of its own name by default, which is right only for the first name.
