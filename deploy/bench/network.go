@@ -162,7 +162,8 @@ func (b *bench) varyingRelay(addr string, drops func(n int, first []byte) bool, 
 				return
 			}
 			far, err := net.Dial("tcp", addr)
-			if errors.Is(err, syscall.ECONNREFUSED) { // The members of etcd dial each other before all of them listen.
+			// The members of etcd dial each other before all of them listen, and while they stop.
+			if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) {
 				_ = near.Close()
 				continue
 			}
