@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -104,9 +105,32 @@ func TestOnlyTheLeaderNeedsRoomForTheTenantsOfAFile(t *testing.T) {
 	t.Run("follower", func(t *testing.T) {
 		redis := redistest.Start(t).Addr
 		awaitExit(t, 0, "health", "--url", serve(t, "--redis", redis))
-		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redis)
-		testenv.AwaitText(t, "declared s0", log.String)
+		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redis, "--log-requests")
+
+		got := awaitImport(t, log)
+
+		// If the leader gets no processor time for a while, the follower takes over. Only then may it refuse the file.
+		beforeRefusal, _, refused := strings.Cut(got, "the file is too large: it has budgets for 45000 tenants")
+		refusedAsLeader := refused && strings.Contains(beforeRefusal, "this replica leads")
+		if !strings.Contains(got, "declared s0") && !refusedAsLeader {
+			t.Errorf("got the log %s, want s0 declared", got)
+		}
 	})
+}
+
+// awaitImport returns the log of a server with --log-requests once its import has declared a semaphore or failed.
+// A large import takes seconds of processor time, so each of its requests has a deadline of its own.
+func awaitImport(t *testing.T, log *testio.Buffer) (text string) {
+	t.Helper()
+	hasEnded := regexp.MustCompile(`--declare: declared|level=ERROR msg="--declare`).MatchString
+	for !hasEnded(text) {
+		requests := strings.Count(text, "/semaphores/")
+		text = testenv.Await(t, "the import sends its next request", func() (string, bool) {
+			now := log.String()
+			return now, hasEnded(now) || strings.Count(now, "/semaphores/") > requests
+		})
+	}
+	return text
 }
 
 func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {
