@@ -5,7 +5,7 @@ import operator
 import sys
 from collections.abc import Generator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ._blocks import Block
 from ._channel import Channel
@@ -235,11 +235,24 @@ class Lease(_Held):
 
 
 class AwaitableLease(Lease):
-    """The Lease of a call in an event loop, where a program may write `await client.acquire(...)` by mistake.
+    """The Lease of a call in an event loop, where a program may treat `client.acquire(...)` as a coroutine by mistake.
 
-    Python's own TypeError would leave the program without the lease, so nobody would release it."""
+    Python's own TypeError would leave the program without the lease, so nobody would release it. So for `await` and
+    create_task, this class is a coroutine that ends immediately, with a plain Lease as its result."""
 
     def __await__(self) -> Generator[Any, None, Lease]:
         self.__class__ = Lease  # type: ignore[assignment]  # Some programs await until the result is not awaitable.
         yield from ()
         return self
+
+    def send(self, _: None) -> None:
+        self.__await__().send(None)
+
+    def throw(self, error: BaseException) -> NoReturn:
+        """Is called by a task that was cancelled before its start."""
+        self.close()
+        raise error
+
+    def close(self) -> None:
+        self.mark_unfinished()
+        self._abandon()

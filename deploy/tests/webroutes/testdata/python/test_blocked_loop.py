@@ -88,6 +88,29 @@ def test_a_mistaken_await_hands_the_lease_to_the_program(permitd_client):
     assert in_use("gpu") == 0
 
 
+def test_a_mistaken_task_hands_the_lease_to_the_program(permitd_client):
+    async def main():
+        with await asyncio.create_task(permitd_client.acquire("gpu", limit=1)) as lease:
+            assert in_use("gpu") == 1
+            assert not asyncio.iscoroutine(lease)
+
+    asyncio.run(main())
+
+    assert in_use("gpu") == 0
+
+
+def test_a_mistaken_task_that_is_cancelled_releases(permitd_client):
+    async def main():
+        task = asyncio.create_task(permitd_client.acquire("gpu", limit=1))
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    asyncio.run(main())
+
+    await_equal(lambda: in_use("gpu"), 0)
+
+
 @pytest.mark.parametrize("is_awaited", [False, True])
 def test_a_mistaken_async_with_releases(permitd_client, is_awaited):
     async def main():
