@@ -3,7 +3,6 @@ package semaphore
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/permitd/permitd/engine/internal/overload"
@@ -251,7 +250,7 @@ func (s *State) admitBalances(a *Acquire, semaphores []*semaphore) *Error {
 func (s *State) fitsBalanceReserve(sem *semaphore) bool {
 	prefix := sem.name + shareSeparator
 	if sem.template != "" {
-		prefix, _, _ = strings.Cut(sem.template, "*")
+		prefix = prefixOf(sem.template)
 	}
 	q := &s.balances
 	own, all := s.ledger.Count(prefix), s.ledger.Count("")
