@@ -72,6 +72,25 @@ func TestAReaderGetsAllOutputUnderThePermit(t *testing.T) {
 	}
 }
 
+// cat has opened the named pipe by itself, and cannot write all of it before the test has written "finish".
+func TestAProcessThatOpensANamedPipeIsAReader(t *testing.T) {
+	t.Parallel()
+	const script = `sleep 1000 & echo $! > other.pid
+mkfifo pipe
+cat pipe | { until [ -e finish ] || [ ! -e worker ]; do sleep 0.1; done; cat > out; } &
+seq 20000 > pipe`
+	url := serve(t, "--data", inMemory)
+	j := newTestJob(t, url, "--stop-grace", "0", "-c", script)
+	j.start(false)
+	awaitGone(t, j.awaitFile("other.pid"))
+
+	j.writeFile("finish", "")
+
+	j.expectExit(0)
+	j.expectLines("out", 20000)
+	j.expectNothingLeft(url)
+}
+
 func TestKillingAReaderOfASuccessfulCommandExitsWith74(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -116,6 +135,8 @@ func TestALeftoverWithoutOutputToSaveLeavesTheExitCodeAlone(t *testing.T) {
 	}{
 		"daemon":  {script: daemon, lines: 1000},
 		"failure": {script: daemon + "; exit 3", code: 3, lines: 1000},
+		"named":   {script: strings.Replace(daemon, "cat < pipe", "cat pipe", 1), lines: 1000},
+		"control": {script: "mkfifo control; exec 3<> control; sleep 1000 &"},
 		"monitor": {script: "sleep 1000 | cat &"},
 		"helper":  {script: "echo ask | { read request; echo answer; exec sleep 1000; } | head -n 1 &"},
 	} {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 
@@ -17,33 +18,54 @@ func descriptorPath(pid int, descriptor string) string {
 	return fmt.Sprintf("/proc/%d/fd/%s", pid, descriptor)
 }
 
-// readsPipe reports whether the standard input of a process is a pipe that the job has made.
-func readsPipe(pid int) bool { return isPipeOfJob(descriptorPath(pid, "0"), os.Stdin) }
+// inputPipe returns the path of the pipe from which a process reads the job's data, or "". That is its standard input,
+// or else a named pipe that it has open only for reading. Other descriptors do not count, because many programs keep
+// unnamed pipes for their own use, and servers keep a named pipe for commands open for writing too.
+func inputPipe(pid int) string {
+	if input := descriptorPath(pid, "0"); isPipeOfJob(input, os.Stdin) {
+		return input
+	}
+	descriptors, _ := os.ReadDir(descriptorPath(pid, ""))
+	for _, descriptor := range descriptors {
+		path := descriptorPath(pid, descriptor.Name())
+		target, _ := os.Readlink(path) // The target of an unnamed pipe is like pipe:[4711].
+		if !filepath.IsAbs(target) || !isPipeOfJob(path, os.Stdin) {
+			continue
+		}
+		isInherited := isSameFile(path, descriptorPath(os.Getpid(), descriptor.Name()))
+		if !isInherited && !writesTo(pid, path) {
+			return path
+		}
+	}
+	return ""
+}
 
-// readsOutputOf reports whether the standard input of a process is the standard output or error of writer.
+func readsPipe(pid int) bool { return inputPipe(pid) != "" }
+
+// readsOutputOf reports whether a process reads the standard output or error of writer.
 func readsOutputOf(pid, writer int) bool {
-	input := descriptorPath(pid, "0")
+	input := inputPipe(pid)
 	return isSameFile(input, descriptorPath(writer, "1")) || isSameFile(input, descriptorPath(writer, "2"))
 }
 
 // isAbandonedHelper reports whether a process has read all its requests from one pipe, and answers into another pipe
 // that nobody reads any more. The worker of a build tool is left behind like that.
 func isAbandonedHelper(pid int) bool {
-	output := descriptorPath(pid, "1")
-	if !readsPipe(pid) || !isPipeOfJob(output, os.Stdout) || !isBroken(output) {
+	input, output := inputPipe(pid), descriptorPath(pid, "1")
+	if input == "" || !isPipeOfJob(output, os.Stdout) || !isBroken(output) {
 		return false
 	}
-	hasData, _ := peek(descriptorPath(pid, "0"))
+	hasData, _ := peek(input)
 	return !hasData
 }
 
 // isStranded reports whether a process reads an empty pipe that is still open, although no other one of members can
 // write to it.
 func isStranded(pid int, members []processInfo) bool {
-	if !readsPipe(pid) {
+	input := inputPipe(pid)
+	if input == "" {
 		return false
 	}
-	input := descriptorPath(pid, "0")
 	// The writers are checked first. Otherwise a member could write its last lines and end between the two checks.
 	if slices.ContainsFunc(members, func(p processInfo) bool { return p.pid != pid && writesTo(p.pid, input) }) {
 		return false

@@ -15,8 +15,8 @@ import (
 // once its pipe is empty and closed, and a signal would lose that output. So the job waits for its readers, while it
 // ends its other processes, which closes their pipes.
 //
-// A process of the command's group is a reader if its standard input is a pipe that the job has made, or if its parent
-// is a reader. It stays a reader after it has closed its pipe.
+// A process of the command's group is a reader if it reads a pipe that the job has made (see inputPipe), or if its
+// parent is a reader. It stays a reader after it has closed its pipe.
 
 const (
 	// readersTime is how long readers may outlast their command. There is a bound because a server that was started as
