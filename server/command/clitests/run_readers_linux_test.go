@@ -91,6 +91,23 @@ seq 20000 > pipe`
 	j.expectNothingLeft(url)
 }
 
+// A loop such as `while read item <&3; do permitd run ...; done 3< pipe` passes its unread items on to the job.
+func TestAProcessThatInheritsANamedPipeOfRunIsNoReader(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", inMemory), "--stop-grace", "0", "-c", "sleep 1000 &")
+	path := filepath.Join(j.Dir, "pipe")
+	j.must(syscall.Mkfifo(path, 0o600))
+	items, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	j.must(err)
+	defer func() { _ = items.Close() }()
+	j.must(os.WriteFile(path, []byte("item\n"), 0o600))
+	j.ExtraFiles = []*os.File{items}
+
+	j.start(false)
+
+	j.expectExit(0)
+}
+
 func TestKillingAReaderOfASuccessfulCommandExitsWith74(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
@@ -136,7 +153,9 @@ func TestALeftoverWithoutOutputToSaveLeavesTheExitCodeAlone(t *testing.T) {
 		"daemon":  {script: daemon, lines: 1000},
 		"failure": {script: daemon + "; exit 3", code: 3, lines: 1000},
 		"named":   {script: strings.Replace(daemon, "cat < pipe", "cat pipe", 1), lines: 1000},
-		"control": {script: "mkfifo control; exec 3<> control; sleep 1000 &"},
+		"control": {script: "mkfifo control; exec 3<> control; echo token >&3; sleep 1000 &"},
+		"loop":    {script: "mkfifo list; seq 2 > list & while read item <&3; do sleep 1000 & done 3< list"},
+		"tail":    {script: "mkfifo in; tail -f in > out & seq 2 > in; until [ -s out ]; do sleep 0.05; done"},
 		"monitor": {script: "sleep 1000 | cat &"},
 		"helper":  {script: "echo ask | { read request; echo answer; exec sleep 1000; } | head -n 1 &"},
 	} {

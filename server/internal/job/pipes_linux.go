@@ -40,7 +40,18 @@ func inputPipe(pid int) string {
 	return ""
 }
 
-func readsPipe(pid int) bool { return inputPipe(pid) != "" }
+// readsPipe reports whether a process reads the job's data from a pipe. A process may have inherited the descriptor of
+// a named pipe without reading it. So that pipe counts only while data waits in it, or in the process's output.
+func readsPipe(pid int) bool {
+	input, output := inputPipe(pid), descriptorPath(pid, "1")
+	switch input {
+	case "":
+		return false
+	case descriptorPath(pid, "0"):
+		return true
+	}
+	return hasData(input) || isPipeOfJob(output, os.Stdout) && hasData(output)
+}
 
 // readsOutputOf reports whether a process reads the standard output or error of writer.
 func readsOutputOf(pid, writer int) bool {
@@ -52,11 +63,7 @@ func readsOutputOf(pid, writer int) bool {
 // that nobody reads any more. The worker of a build tool is left behind like that.
 func isAbandonedHelper(pid int) bool {
 	input, output := inputPipe(pid), descriptorPath(pid, "1")
-	if input == "" || !isPipeOfJob(output, os.Stdout) || !isBroken(output) {
-		return false
-	}
-	hasData, _ := peek(input)
-	return !hasData
+	return input != "" && isPipeOfJob(output, os.Stdout) && isBroken(output) && !hasData(input)
 }
 
 // isStranded reports whether a process reads an empty pipe that is still open, although no other one of members can
@@ -102,8 +109,13 @@ func writesTo(pid int, pipe string) bool {
 	})
 }
 
+func hasData(pipe string) bool {
+	found, _ := peek(pipe)
+	return found
+}
+
 // peek reports whether a read of a pipe would return data, or would wait for a writer. At its end, neither is true.
-func peek(pipe string) (hasData, wouldBlock bool) {
+func peek(pipe string) (foundData, wouldBlock bool) {
 	fd, err := unix.Open(pipe, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return false, false

@@ -15,7 +15,7 @@ import (
 // once its pipe is empty and closed, and a signal would lose that output. So the job waits for its readers, while it
 // ends its other processes, which closes their pipes.
 //
-// A process of the command's group is a reader if it reads a pipe that the job has made (see inputPipe), or if its
+// A process of the command's group is a reader if it reads a pipe that the job has made (see readsPipe), or if its
 // parent is a reader. It stays a reader after it has closed its pipe.
 
 const (

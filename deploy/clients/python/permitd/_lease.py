@@ -249,7 +249,7 @@ class AwaitableLease(Lease):
         self.__await__().send(None)
 
     def throw(self, error: BaseException) -> NoReturn:
-        """Is called by a task that was cancelled before its start."""
+        """A task calls this if it is cancelled before it starts."""
         self.close()
         raise error
 
