@@ -104,33 +104,31 @@ func TestOnlyTheLeaderNeedsRoomForTheTenantsOfAFile(t *testing.T) {
 	})
 	t.Run("follower", func(t *testing.T) {
 		redis := redistest.Start(t).Addr
-		awaitExit(t, 0, "health", "--url", serve(t, "--redis", redis))
+		_, leader := startServer(t, "--redis", redis)
+		awaitExit(t, 0, "health", "--url", leader)
 		_, log, _ := startDeclaring(t, withTenants(45), "--redis", redis, "--log-requests")
 
-		got := awaitImport(t, log)
-
-		// If the leader gets no processor time for a while, the follower takes over. Only then may it refuse the file.
-		beforeRefusal, _, refused := strings.Cut(got, "the file is too large: it has budgets for 45000 tenants")
-		refusedAsLeader := refused && strings.Contains(beforeRefusal, "this replica leads")
-		if !strings.Contains(got, "declared s0") && !refusedAsLeader {
-			t.Errorf("got the log %s, want s0 declared", got)
+		if got := awaitEndOfFollowersImport(t, log); strings.Contains(got, "level=ERROR") {
+			t.Errorf("got %s, want a follower to declare the file", got)
 		}
 	})
 }
 
-// awaitImport returns the log of a server with --log-requests once its import has declared a semaphore or failed.
-// A large import takes seconds of processor time, so each of its requests has a deadline of its own.
-func awaitImport(t *testing.T, log *testio.Buffer) (text string) {
+// awaitEndOfFollowersImport returns the first line in which a follower with --log-requests declares a semaphore, fails
+// to, or stops being a follower. It takes over if the leader gets no processor time for two seconds.
+// A large import takes seconds of processor time too, so each of its requests has a deadline of its own.
+func awaitEndOfFollowersImport(t *testing.T, log *testio.Buffer) string {
 	t.Helper()
-	hasEnded := regexp.MustCompile(`--declare: declared|level=ERROR msg="--declare`).MatchString
-	for !hasEnded(text) {
+	end := regexp.MustCompile(`--declare: declared|level=ERROR msg="--declare.*|this replica starts an election`)
+	text := ""
+	for !end.MatchString(text) {
 		requests := strings.Count(text, "/semaphores/")
 		text = testenv.Await(t, "the import sends its next request", func() (string, bool) {
 			now := log.String()
-			return now, hasEnded(now) || strings.Count(now, "/semaphores/") > requests
+			return now, end.MatchString(now) || strings.Count(now, "/semaphores/") > requests
 		})
 	}
-	return text
+	return end.FindString(text)
 }
 
 func TestASmallServerDeclaresALargeInlineModule(t *testing.T) {
