@@ -25,7 +25,7 @@ type Release struct {
 }
 
 // Last is the newest release.
-var Last = Release{name: "0.22", Format: 6, commit: "16689310f2b1a2cbaab82a234fb4fe65c91c035c"}
+var Last = Release{name: "0.23", Format: 6, commit: "6540a0bbc444c15262536ecb94b263177d3e02dd"}
 
 // These releases only write old data for the tests. Format 1 needs a migration. The formats 2 to 5 are converted alike,
 // so the oldest and the newest stand for all four.
@@ -63,7 +63,7 @@ func (r Release) NeedProgram(t testing.TB) string {
 	return program
 }
 
-// String returns the release's name, such as "0.22".
+// String returns the release's name, such as "0.23".
 func (r Release) String() string { return r.name }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps
