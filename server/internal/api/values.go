@@ -1,12 +1,11 @@
 package api
 
 import (
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/permitd/permitd/server/internal/params"
 	"github.com/permitd/permitd/server/internal/parse"

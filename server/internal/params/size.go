@@ -2,8 +2,7 @@ package params
 
 import (
 	"bytes"
-
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
 )
 
 // A body of 12 MiB can take twenty times that to decode: the decoder remembers each name to find duplicates, errors
