@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // These tests check each bound of clients_backlog.go from both sides. They repeat its numbers, since the documentation
@@ -27,7 +26,7 @@ func (l *receiptConn) command(c command) {
 // withBareClients runs a test on an engine that has only its clients, which are connected to l in term 1. Nothing runs
 // in the background, so the first command of the test has the number 1.
 func withBareClients(t *testing.T, test func(t *testing.T, e *Engine, l *receiptConn)) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e, l := &Engine{}, &receiptConn{}
 		e.clients.open(newTestClock(), func() string { return "" })
 		defer e.clients.close()
@@ -144,7 +143,7 @@ func TestAFollowerStopsPausingAfter700msOfSilence(t *testing.T) {
 
 // A leader in this process cannot be frozen while its callers run, so its silence means that it is behind.
 func TestTheLeadersOwnCallersKeepPausingWhileItsLoopIsBusy(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		occupyLoop(e, 5*time.Second)
 		synctest.Wait()
@@ -240,7 +239,7 @@ func TestAReceiptWaitsForTheCommitOnlyBeyond5000UncommittedRecords(t *testing.T)
 		"5,001 records":           {command{N: 7, Ping: true, Receipt: true}, 5001, nil, both},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				l := leaderOf(openWithSlowNode(t))
 				follower := addAnswerLog(l)
 				l.uncommitted.Add(test.uncommitted)
@@ -257,7 +256,7 @@ func TestAReceiptWaitsForTheCommitOnlyBeyond5000UncommittedRecords(t *testing.T)
 
 // The second batch is made while the first is on its way to the node, so it is committed by a later call.
 func TestARecordCountsAsUncommittedUntilItsOwnBatchIsCommitted(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := openWithSlowNode(t)
 		l := leaderOf(e)
 		counts := make(chan int64, 2)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // sendPings sends as many commands as cause so many receipts.
@@ -46,7 +45,7 @@ func checkPaused(t *testing.T, who string, caughtUp <-chan struct{}, want bool) 
 func TestCallersContinueInTheOrderInWhichTheyPaused(t *testing.T) {
 	for name, isReceipt := range map[string]bool{"a receipt": true, "an ordinary answer": false} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				e, _ := connectToSilentLeader(t)
 				sendPings(e, receiptsMax)
 				checkPaused(t, "a caller before the backlog", e.Backlog(), false)
@@ -75,7 +74,7 @@ func TestNobodyPausesForALeaderThatIsGone(t *testing.T) {
 		"it is silent":        func(*Engine, leaderConn) { time.Sleep(receiptTimeout + contactEvery) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				e, silent := connectToSilentLeader(t)
 				sendPings(e, 2*receiptsMax)
 				caughtUp := e.Backlog()
@@ -91,7 +90,7 @@ func TestNobodyPausesForALeaderThatIsGone(t *testing.T) {
 
 // A saturated leader may commit late, but its receipts show that it is not frozen.
 func TestAFollowerKeepsPausingWhileReceiptsCome(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e, _ := connectToSilentLeader(t)
 		sendPings(e, 2*receiptsMax)
 		caughtUp := e.Backlog()
@@ -114,7 +113,7 @@ func slowCalls(_ context.Context, _ string, deliver func() error) error {
 }
 
 func TestCommandsThatWaitForTheirCommitAreNoBacklog(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		n, cfg := newNetwork(), Config{Now: newTestClock()}
 		leader, follower := n.start(t, "a", []Node{node}, cfg), n.start(t, "b", []Node{node}, cfg)
@@ -131,7 +130,7 @@ func TestCommandsThatWaitForTheirCommitAreNoBacklog(t *testing.T) {
 }
 
 func TestNodesThatAreFarBehindAreABacklog(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := quorumtest.NewWire(newMemoryNodes(1)[0])
 		e := newNetwork().start(t, "a", []Node{node}, Config{Now: newTestClock()})
 		node.Set(slowCalls)

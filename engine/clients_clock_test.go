@@ -3,6 +3,7 @@ package engine
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -11,7 +12,7 @@ import (
 // The leader's clock gains 0.9 ms a second, just under the drift that is allowed for. If the follower's estimate fell
 // behind, holders would trust their leases for too long. Steps of 330 ms sample it at many points between two pings.
 func TestAFollowerNeverUnderestimatesALeadersClockThatRunsFast(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
 		leader := n.start(t, "a", nodes, Config{Now: func() time.Duration { return now() + now()*9/10_000 }})
@@ -49,7 +50,7 @@ func TestALongWaitDoesNotInflateTheEstimateOfTheLeadersClock(t *testing.T) {
 // after 10 s. So the renewal is due at once after a suspend of 12 s, and in 4 s after one of 6 s.
 func TestTheTimeOfASuspendCountsTowardsARenewal(t *testing.T) {
 	for suspend, want := range map[time.Duration]time.Duration{12 * time.Second: 0, 6 * time.Second: 4 * time.Second} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var suspended atomic.Int64
 			awake := newTestClock()
 			e := open(t, Config{Now: func() time.Duration { return awake() + time.Duration(suspended.Load()) }})

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // requestAsUser makes a request for user, with a TTL of 10 minutes, and waits for its first event.
@@ -41,7 +40,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 		"semaphores": {func(i int) Acquire { return mutexRequest(fmt.Sprint("bug", i), noWait) }, semaphore.ErrTooMany},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				now, skip := newSkippableClock()
 				n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: now, MaxBytes: 200_000, MaxSemaphores: 40}
 				leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
@@ -91,7 +90,7 @@ func TestOneUserCannotTakeTheServiceFromOthersUnderAnyLeader(t *testing.T) {
 // into MaxBytes, and each adds a cancel. 40 renewals fill inflightAllowance. The renewal of another lease must still be
 // admitted, from the reserve that an allowance has beyond its limit.
 func TestAServerQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{MaxBytes: 100_000})
 		flooded := requestLease(e, mutexRequest("a", noWait), notRenewed).awaitGrant(t)
 		other := requestLease(e, mutexRequest("b", noWait), notRenewed).awaitGrant(t)
@@ -121,7 +120,7 @@ func TestAServerQueuesOnlySoMuchForALeaderThatDoesNotAnswer(t *testing.T) {
 // Nobody reads the pipe. The sender hangs in its first list of answers, the next lists fill its queue up to
 // unsentAnswersMax, and one more must close the connection.
 func TestAServerThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
-	testenv.VirtualTime(t, func(*testing.T) {
+	synctest.Test(t, func(*testing.T) {
 		p := &pipe{done: make(chan struct{}), close: &sync.Once{}}
 		s, answers := newSender(p), make([]answer, 1000)
 		defer s.close()
@@ -136,7 +135,7 @@ func TestAServerThatDoesNotReadItsAnswersIsCutOff(t *testing.T) {
 // The 250 waiters of the user "bug" take about half of MaxBytes. The follower runs short of memory, stops that user
 // from taking more, and then becomes the leader. The resent waiters must leave room for other users.
 func TestWaitersThatReturnToALeaderWithLowMemoryLeaveRoomForOthers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 		for range 250 {

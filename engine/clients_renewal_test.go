@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A TTL of 1 s gives a holder only 700 ms of validity, and slow commits use up much of that. Each renewal must still
@@ -26,7 +26,7 @@ func TestAShortLeaseIsRenewedInTimeOnDistantNodes(t *testing.T) {
 		{nodes: 3, leases: 1, roundTrip: 150 * ms, spare: 50 * ms},
 		{nodes: 3, leases: 7, roundTrip: 150 * ms, spare: 50 * ms}, // With 7 leases, a write is always under way.
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var nodes []Node
 			for i := range test.nodes {
 				nodes = append(nodes, quorumtest.NewWire(quorum.NewMemory(fmt.Sprint("distant", i))))
@@ -76,7 +76,7 @@ func holdShortLease(e *Engine, spare time.Duration) error {
 // A lease is renewed after a third of its TTL. So in 10.5 s, TTLs of 30, 3 and 9 s get 1, 10 and 3 renewals, even if
 // more than renewalsAtOnce are due together. Every seventh lease is abandoned, and must get none.
 func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		ttls, renewals := []time.Duration{30 * time.Second, 3 * time.Second, 9 * time.Second}, []int{1, 10, 3}
 		holders := make([]client, 6*renewalsAtOnce)
@@ -105,7 +105,7 @@ func TestEachOfManyLeasesIsRenewedAtItsOwnPace(t *testing.T) {
 // 1,000 leases are due 10 ms apart. A renewal may go out 100 ms early (renewalLeadMax) to share a write, so one cycle
 // of 10 s must need at most 100 writes.
 func TestScatteredRenewalsAreSentTogetherAndNeverLate(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const leases, cycle = 1000, 10 * time.Second
 		e := open(t, Config{})
 		var mu sync.Mutex

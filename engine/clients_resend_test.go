@@ -31,7 +31,7 @@ func connectFakeLeader(e *Engine) recordingConn {
 // A request may wait 5 s, and is resent every 2 s. Each leader runs its policy, and returns the request with the wait
 // that was left then. No time may be taken off twice, and the request must not become one that never queues.
 func TestAResentAcquireHasTheRestOfItsWait(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		connectFakeLeader(e)
 		requestLease(e, mutexRequest("db", 5*time.Second), notRenewed)
@@ -51,7 +51,7 @@ func TestAResentAcquireHasTheRestOfItsWait(t *testing.T) {
 // After a loss of data, the leader tells a server to repeat an acquire under a new ID, with a minute of its wait left.
 // The original wait of an hour must not begin again.
 func TestAnAcquireThatIsMadeAnewWaitsOnlyForWhatIsLeft(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		leader := connectFakeLeader(e)
 		requestLease(e, mutexRequest("db", time.Hour), notRenewed)
@@ -67,7 +67,7 @@ func TestAnAcquireThatIsMadeAnewWaitsOnlyForWhatIsLeft(t *testing.T) {
 // The leader answers the cancel, but never the acquire. If the next leader got that acquire, it would grant a permit
 // that nobody releases.
 func TestACancelledWaiterIsNotResentToTheNextLeader(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 		requestLease(e, mutexRequest("db", time.Hour), autoRenewed).Cancel()
@@ -81,7 +81,7 @@ func TestACancelledWaiterIsNotResentToTheNextLeader(t *testing.T) {
 
 // A client attaches its lease again and again while the leader is silent. The server must not queue all of that.
 func TestAttachmentsCountTowardsTheBacklog(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		connectFakeLeader(e)
@@ -97,7 +97,7 @@ func TestAttachmentsCountTowardsTheBacklog(t *testing.T) {
 // The commit takes so long that the lease cannot be trusted, although it has not expired yet. Its client is told to
 // retry, so the cost must not stay charged.
 func TestAGrantThatCameTooLateIsRefunded(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		declareQuota(t, e)
@@ -116,7 +116,7 @@ func TestAGrantThatCameTooLateIsRefunded(t *testing.T) {
 
 // A follower has lost the leader and the nodes. Its waiter must not hang, because another server could serve it.
 func TestAFollowerWithoutALeaderStopsResending(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(1)
 		cfg := Config{Now: newTestClock()}
 		wire := quorumtest.NewWire(nodes[0])

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -30,7 +31,7 @@ func (n *narrowTunnel) Send(message []byte) error {
 // Every new connection to the leader works until the follower resends a request of over 2,000 bytes. Reconnecting must
 // not restart the 10 s of noLeaderTimeout, or that request would block the follower for ever.
 func TestARequestThatNeverReachesTheLeaderFailsAndTheFollowerRecovers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		n.start(t, "a", nodes, Config{})
 		dial := func(ctx context.Context, to string) (Conn, error) {
@@ -76,7 +77,7 @@ func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 		"new leaders":                 {func(c *clients) { c.connect(&countingConn{}, c.term+1) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				e := open(t, Config{})
 				e.clients.connect(&countingConn{}, term)
 
@@ -99,7 +100,7 @@ func TestAFollowerGivesUpOnlyOnALeaderThatAnswersNothing(t *testing.T) {
 // The leader is silent for 4 s before its connection ends, and then nobody leads for 8 s. Together that is more than
 // the 10 s of noLeaderTimeout, but the election must get the whole 10 s.
 func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const term = 1 << 40 // As above, this term replaces the engine's own.
 		e := open(t, Config{})
 		silent := &countingConn{}
@@ -118,7 +119,7 @@ func TestTheTimeToFindALeaderCountsFromTheEndOfTheConnection(t *testing.T) {
 // A waiter gets no grant for a minute, and its follower's clock jumps by another minute. Neither may count as silence
 // of the leader, which would fail the request.
 func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var suspended atomic.Int64
 		awake := newTestClock()
 		n, nodes := newNetwork(), newMemoryNodes(3)
@@ -141,7 +142,7 @@ func TestAWaiterOutlastsALongWaitAndASuspendOfItsFollower(t *testing.T) {
 
 // A release fails with ErrNoLeader. It must still reach the next leader, or the permit would stay taken for an hour.
 func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		request := mutexRequest("db", noWait)
@@ -163,7 +164,7 @@ func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
 // A move locks the leader out for good. Its callers should go on at a server with the new nodes, and not wait here for
 // the 10 s of noLeaderTimeout.
 func TestRequestsEndAtOnceWhenTheClusterHasMovedAway(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes := newMemoryNodes(2)
 		e := open(t, Config{Nodes: nodes[:1]})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)

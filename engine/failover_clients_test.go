@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -158,7 +159,7 @@ func newMemoryNodes(n int) []Node {
 
 // The leader a stops while b has a holder and a waiter. b must take over, and pass the permit on to its waiter.
 func TestClientsOfOtherServersNoticeOnlyAPauseWhenTheLeaderStops(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(3)
 		now := newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
@@ -194,7 +195,7 @@ func (s *countingConn) command(command) { s.commands.Add(1) }
 // A slow dial to the leader of term 1 succeeds after the server has connected to the leader of term 2. Neither that
 // connection nor its end may replace the newer one. The periodic ping shows where commands go.
 func TestALateConnectionToAnEarlierLeaderIsNotUsed(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var c clients
 		c.open(newTestClock(), func() string { return "" })
 		defer c.close()
@@ -227,7 +228,7 @@ func TestWhatIsQueuedForAServerIsCutIntoMessages(t *testing.T) {
 }
 
 func TestAFollowerPassesOnTheRateOfARequest(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 		n.start(t, "a", nodes, cfg)
 		follower := n.start(t, "b", nodes, cfg)

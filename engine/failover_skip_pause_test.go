@@ -10,7 +10,6 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // When the only Redis fails over and comes back empty, grants normally pause for the longest TTL in use. The leader may
@@ -64,7 +63,7 @@ func expectPause(t *testing.T, want time.Duration, servers ...*server) {
 }
 
 func TestAFailoverOfTheOnlyNodeKeepsLeasesAndQuotas(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, leader, follower, lease := newOneNodeWorld(t)
 		w.failOverToEmptyNode()
 		expectPause(t, 0, leader, follower)
@@ -83,7 +82,7 @@ func TestAFailoverOfTheOnlyNodeKeepsLeasesAndQuotas(t *testing.T) {
 }
 
 func TestARollingRestartAfterASkippedPauseCausesNone(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, leader, follower, _ := newOneNodeWorld(t)
 		w.failOverToEmptyNode()
 		running := []*server{follower, leader}
@@ -110,7 +109,7 @@ func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 		}, 20 * time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				w, leader, follower, _ := newOneNodeWorld(t)
 				test.before(w, leader, follower)
 				follower.Close()
@@ -125,7 +124,7 @@ func TestOnlyAFollowerThatStoppedCleanlyIsNotMissedInAFailover(t *testing.T) {
 func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
 	for _, first := range []string{"leader", "follower"} {
 		t.Run("the "+first+" is replaced first", func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				w, early, late, _ := newOneNodeWorld(t)
 				if first == "follower" {
 					early, late = late, early
@@ -147,7 +146,7 @@ func TestAFailoverRightAfterARollingDeployCausesNoPause(t *testing.T) {
 func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
 	const latency = 4 * time.Millisecond
 	for later := time.Millisecond; later < 3*latency; later += latency / 2 {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w, leader, follower, _ := newOneNodeWorld(t)
 			leader.setNodeFault(slowBy(latency))
 			go func() {
@@ -168,7 +167,7 @@ func TestAFollowerDoesNotWaitToSayGoodbyeToALeaderThatStopsToo(t *testing.T) {
 // A new server finds the node empty while the old servers are frozen, so it begins without a pause. The first old
 // server to return must cause the pause. Once an operator has ended it, the second must not cause another.
 func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, leader, follower, _ := newOneNodeWorld(t)
 		w.freeze(leader)
 		w.freeze(follower)
@@ -198,7 +197,7 @@ func TestANewServerThatTookTheEmptyNodeForAFirstStartPausesWhenTheOthersComeBack
 func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("the others restart meanwhile: ", restarts), func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				w, leader, follower, _ := newOneNodeWorld(t)
 				w.freeze(leader)
 				w.freeze(follower)
@@ -237,7 +236,7 @@ func TestAServerThatTheLeaderNeverKnewCausesOnePauseWhenItComesBack(t *testing.T
 
 // A follower vouches in a report that it writes to the node. Here its reports are dropped.
 func TestAFollowerThatDoesNotVouchCausesThePause(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, leader, follower, _ := newOneNodeWorld(t)
 		follower.setNodeFault(dropReports)
 		w.failOverToEmptyNode()

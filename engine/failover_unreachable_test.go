@@ -2,18 +2,18 @@ package engine
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The leader a still reaches the nodes, but no server can dial it. In the second case, nobody can dial b either.
 // Within 15 s a reachable server must lead, and it must still lead in the same term a minute later.
 func TestAServerThatOthersReachReplacesALeaderThatNoneReaches(t *testing.T) {
 	for _, unreachable := range [][]string{{"a"}, {"a", "b"}} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 			servers := []*Engine{n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg), n.start(t, "c", nodes, cfg)}
 			lease := requestLease(servers[0], mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
@@ -55,7 +55,7 @@ func TestTheServerThatCallersReachEndsUpLeading(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 				a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 				requestLease(a, mutexRequest("stranded", noWait), autoRenewed).awaitGrant(t)
@@ -79,7 +79,7 @@ func TestTheServerThatCallersReachEndsUpLeading(t *testing.T) {
 // The node restarts from a snapshot while a lease of an hour is held, so grants pause for an hour. An operator ends the
 // pause. The follower and all waiters must learn that, and the next leader must not bring the pause back.
 func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(1), Config{Now: newTestClock()}
 		before := n.start(t, "before", nodes, cfg)
 		long := mutexRequest("long", noWait)
@@ -127,7 +127,7 @@ func TestResumeEndsThePauseForLaterLeadersToo(t *testing.T) {
 // the first loss, so it has never seen that lease. It must pause for the hour all the same.
 func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 	for _, between := range []time.Duration{10 * time.Second, 10 * time.Minute} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, 1)
 			killAndEmptyNodes := func(leader *server) {
 				time.Sleep(time.Second) // The other servers poll the nodes meanwhile.
@@ -160,7 +160,7 @@ func TestASecondLossOfDataDoesNotEndThePause(t *testing.T) {
 // cannot reach one node, so it cannot win the election, which now needs all nodes. The report that it writes to the
 // other two nodes must make the new leader pause.
 func TestARestartedLeaderDoesNotGrantAPermitThatOnlyItsFollowerKnowsToBeHeld(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1)
 		leader := w.start("leader")
 		long := mutexRequest("db", noWait)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // 303 requests wait for a rate of one call a minute. After three minutes, three leases have run out, the fourth is just
@@ -25,7 +24,7 @@ func TestTheHistoryLeavesOutGrantsThatWereCancelledUnused(t *testing.T) {
 		{via: "hold", want: ran},
 		{via: "channel", want: ran + cancelled}, // A channel client without Calls may cancel a used lease too.
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			logged := make(chan HistoryEntry, ran+cancelled)
 			onEnded := func(entry HistoryEntry) { logged <- entry }
 			e := open(t, Config{Nodes: newMemoryNodes(1), Now: newTestClock(), Ended: onEnded})

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -9,7 +10,7 @@ import (
 
 // Four requests reach a follower before db is defined, and the first is cancelled. db then gets one permit.
 func TestDelayedAcquiresAreDecidedInOrderByTheNewDefinition(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		defined := make(chan struct{})
 		w := newWorld(t, 1)
 		w.delayAcquires = func() <-chan struct{} { return defined }

@@ -3,6 +3,7 @@ package engine
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -30,7 +31,7 @@ func expectNotHung(t *testing.T, e *Engine, during time.Duration) {
 
 // The leader is replaced meanwhile, because nobody reaches it. It still hangs, and could never lead again.
 func TestAnEngineIsHungFromThirtySecondsInOneRoundUntilThatRoundEnds(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes, cfg := newNetwork(), newMemoryNodes(3), Config{Now: newTestClock()}
 		a, b := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)
 
@@ -50,7 +51,7 @@ func TestAnEngineIsHungFromThirtySecondsInOneRoundUntilThatRoundEnds(t *testing.
 // The loop is woken once a second, and a round may begin at any time between two wake-ups.
 func TestARoundOfJustUnderThirtySecondsIsNoHang(t *testing.T) {
 	for _, delay := range []time.Duration{250 * time.Millisecond, 750 * time.Millisecond} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			e := open(t, Config{})
 			time.Sleep(delay)
 
@@ -62,7 +63,7 @@ func TestARoundOfJustUnderThirtySecondsIsNoHang(t *testing.T) {
 }
 
 func TestAnEngineIsNotHungWhileItGetsNoCommand(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 
 		e.clients.disconnect(e.clients.leaderConn)
@@ -72,7 +73,7 @@ func TestAnEngineIsNotHungWhileItGetsNoCommand(t *testing.T) {
 }
 
 func TestAnEngineIsNotHungInAnOutageOfTheNodes(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire := quorumtest.NewWire(quorum.NewMemory("memory"))
 		e := open(t, Config{Nodes: []Node{wire}})
 
@@ -84,7 +85,7 @@ func TestAnEngineIsNotHungInAnOutageOfTheNodes(t *testing.T) {
 }
 
 func TestAnEngineIsNotHungInARecoveryPause(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := quorum.NewMemory("memory")
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock()}
 		before := open(t, cfg)
@@ -105,7 +106,7 @@ func TestAnEngineIsNotHungInARecoveryPause(t *testing.T) {
 }
 
 func TestAnEngineIsNotHungWhileItLoadsTheState(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		// The leader calls DelayAcquires as a part of its load.
 		slowLoad := func() <-chan struct{} {
 			time.Sleep(time.Minute)
@@ -124,7 +125,7 @@ func TestAnEngineIsNotHungWhileItLoadsTheState(t *testing.T) {
 
 // Each round takes 20 s, and the work for the next one is already waiting.
 func TestAnEngineIsNotHungInAnOverload(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		occupyLoop(e, 20*time.Second)
 		expectNotHung(t, e, 10*time.Second)
@@ -139,7 +140,7 @@ func TestAnEngineIsNotHungInAnOverload(t *testing.T) {
 
 // The machine is suspended for an hour in the middle of a round. Config.Now counts that time, but no timer fires in it.
 func TestAnEngineIsNotHungAfterASuspend(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var suspended atomic.Int64
 		awake := newTestClock()
 		e := open(t, Config{Now: func() time.Duration { return awake() + time.Duration(suspended.Load()) }})

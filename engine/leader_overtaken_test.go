@@ -17,7 +17,7 @@ import (
 // A lease expires while the leader is busy, and its permit is due to a waiter. A delete would break the waiter's new
 // lease. So the Guard, which decides whether the caller may break a lease, must be asked about the new lease.
 func TestTheGuardOfADeleteSeesALeaseThatIsGrantedInTheSameRound(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", noWait)
 		request.TTL = time.Second
@@ -49,7 +49,7 @@ func TestTheLastOfSeveralTakeoversInOneRoundHoldsTheLease(t *testing.T) {
 		"attach acquire acquire", "attach acquire attach", "attach attach acquire",
 	} {
 		t.Run(order, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				e := open(t, Config{})
 				request := mutexRequest("db", noWait)
 				request.Key = "job"
@@ -85,7 +85,7 @@ func TestTheLastOfSeveralTakeoversInOneRoundHoldsTheLease(t *testing.T) {
 
 // A follower dies while the policy of its request runs. Nobody would release that request's permit.
 func TestARequestWhoseServerLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
 			time.Sleep(time.Second)
 			return a, nil
@@ -106,7 +106,7 @@ func TestARequestWhoseServerLeavesWhileItsPolicyRunsHoldsNothing(t *testing.T) {
 // A lease has moved to another server, and is revoked there. The old server has missed the move. If it adopted the
 // new Attach number from the revocation, its client could release the permit while the new holder still works.
 func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		moved := old.awaitGrant(t).Lease
@@ -124,7 +124,7 @@ func TestARevocationForALaterAttachmentIsIgnored(t *testing.T) {
 // A revoked lease is no longer renewed, and is broken while its server hears nothing. Its permit is free from then
 // on, so the server must ask about the lease when it reconnects.
 func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsServerMissed(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", noWait)
 		request.TTL = 3 * renewAllWithin
@@ -151,7 +151,7 @@ func TestTheHolderOfARevokedLeaseHearsOfABreakThatItsServerMissed(t *testing.T) 
 // A holder attaches its lease after a reconnect, and a newer request then supersedes it. The lease must be revoked,
 // which lets the holder stop first. A break would free the permit at once.
 func TestAnAttachedHolderThatIsSupersededGetsTimeToStop(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", time.Minute)
 		request.Supersede = "deploy"
@@ -171,7 +171,7 @@ func TestAnAttachedHolderThatIsSupersededGetsTimeToStop(t *testing.T) {
 // A release fails in an outage, and takes effect afterwards. A second answer could block the engine, because the
 // caller has gone.
 func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		toLeader := e.clients.leaderConn
@@ -193,7 +193,7 @@ func TestAReleaseThatOutlastsAnOutageIsAnsweredOnce(t *testing.T) {
 // The signing secret is rotated while a server checks a signature against its earlier copy of the secrets, a keyring.
 // The signature may have been made with the new secret, so a mismatch must not be final.
 func TestAKeyringThatWasReadBeforeARotationIsOutdated(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		before := e.keyring()
 

@@ -37,7 +37,7 @@ func (c client) expectFailure(t *testing.T, want error) {
 // The cancel reaches the leader before the State knows the request. If the leader went on after the policy, it would
 // grant a permit that nobody releases.
 func TestARequestThatIsCancelledWhileItsPolicyRunsHoldsNothing(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		resume := make(chan struct{})
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
 			<-resume
@@ -58,7 +58,7 @@ func TestARequestThatIsCancelledWhileItsPolicyRunsHoldsNothing(t *testing.T) {
 // A server reconnects and resends a request whose policy still runs. The first run allows the request, and the second
 // denies it. Only the second may count.
 func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		denied := &Error{Kind: "denied_by_policy"}
 		var runs atomic.Int32
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
@@ -81,7 +81,7 @@ func TestARequestThatIsResentWhileItsPolicyRunsGetsTheLaterDecision(t *testing.T
 
 // A program embeds the engine without a host for policies. It must not grant what a policy might deny.
 func TestAnEngineThatRunsNoPoliciesRefusesASemaphoreThatHasOne(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := openWithPolicy(t, nil)
 
 		requestLease(e, onePermit("db", noWait), notRenewed).expectFailure(t, &Error{Kind: "policy_unavailable"})
@@ -90,7 +90,7 @@ func TestAnEngineThatRunsNoPoliciesRefusesASemaphoreThatHasOne(t *testing.T) {
 
 // A policy gives a waiter the weight 2, and would give it 3 after the election. The waiter keeps the first decision.
 func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var weight atomic.Int32
 		weight.Store(2)
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
@@ -116,7 +116,7 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 // picks at random between its inbox and its end. So the test repeats that.
 func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) {
 	for range 16 {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			resumePolicy, resumeLoop := make(chan struct{}), make(chan struct{})
 			var calls atomic.Int32
 			wire, nodes := newWiredNode()
@@ -148,7 +148,7 @@ func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) 
 
 // The policy replaces the cost, the TTL and the priority. A retry is compared with what the first call has sent.
 func TestAKeyThatReturnsWithOtherParametersIsRefusedUnderAPolicy(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := openWithPolicy(t, func(a Acquire, _ []Semaphore) (Acquire, error) {
 			a.Cost, a.TTL, a.Priority = map[string]int64{"tokens": 7}, time.Minute, 3
 			return a, nil

@@ -38,7 +38,7 @@ func consumeRequest(name string, cost int64) Acquire {
 // The node falls silent just after a prepayment. Consumes must be answered for the 100 ms that are paid, and no longer,
 // because another server may lead by then.
 func TestABusyRateIsAnsweredWithoutTheNodesButNotForLong(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire := quorumtest.NewWire(newMemoryNodes(1)[0])
 		e := open(t, Config{Nodes: []Node{wire}})
 		defineBusyRates(t, e)

@@ -73,7 +73,7 @@ func TestTheEndOfALeaseReachesItsKeeperAtOnce(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				k := newKeptLease(t)
 				test.setUp(t, k)
 

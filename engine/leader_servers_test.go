@@ -21,7 +21,7 @@ func connectServer(e *Engine, name string) {
 // A follower reconnects, and an acquire from its old connection arrives late. The follower may have cancelled it over
 // the new connection, so nobody would release the permit.
 func TestTheOldConnectionOfAServerIsCutAndItsCommandsAreIgnored(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: 1}, Condition{}, "")))
 		var cut atomic.Bool
@@ -43,7 +43,7 @@ func TestTheOldConnectionOfAServerIsCutAndItsCommandsAreIgnored(t *testing.T) {
 // A large request and many small ones behind it wait through a follower, which dies. A grant to any of them would idle
 // until its TTL is over. They get none either when the limit is raised.
 func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const limit = 200
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "db", Definition{Limit: limit}, Condition{}, "")))
@@ -74,7 +74,7 @@ func TestTheWaitersOfADeadFollowerGetNoPermits(t *testing.T) {
 
 // Somebody authenticates as a server with a leaked secret, just before that secret is replaced.
 func TestAServerThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		before, _ := e.Leader()
 		testenv.NoError(t, e.RotateSecret(t.Context()))
@@ -89,7 +89,7 @@ func TestAServerThatWasAuthenticatedInAnEarlierTermIsNotServed(t *testing.T) {
 // A user's requests pass a follower and the leader, and only one of the two is short of memory. That server "freezes"
 // the user, who may then take no more memory.
 func TestEitherServerWithLowMemoryRefusesItsFrozenUser(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes := newNetwork(), newMemoryNodes(1)
 		cfg := Config{Now: newTestClock(), MaxBytes: 1 << 20}
 		leader, follower := n.start(t, "a", nodes, cfg), n.start(t, "b", nodes, cfg)

@@ -28,7 +28,7 @@ func (c client) lastEvent() (last Event) {
 
 // A holder must stop before the leader gives its permit away, even if its clock is slow and the grant came late.
 func TestAHolderTrustsALeaseForLessThanItsTTL(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		request := mutexRequest("db", noWait)
 		request.TTL = 100 * time.Second
 
@@ -55,7 +55,7 @@ func TestTheEstimateOfTheLeadersClockFollowsAClusterThatIsFurther(t *testing.T) 
 
 // A client moves its lease to a new connection. The old connection ends before its server has heard of the move.
 func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
@@ -76,7 +76,7 @@ func TestTheEndOfAnOldConnectionDoesNotReleaseALeaseThatHasMoved(t *testing.T) {
 // A lease moves to a new request on the same server, and then the old request is cancelled. Both have the same lease
 // ID, but the cancel must not remove the new request from clients.renewing, where notices of the leader find it.
 func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		old := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := old.awaitGrant(t)
@@ -94,7 +94,7 @@ func TestAHolderHearsOfABreakAfterItsOldRequestWasCancelled(t *testing.T) {
 
 // The client still works under an abandoned lease, and is about to attach it elsewhere.
 func TestWithdrawingAnAbandonedRequestLeavesItsLease(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		lease := holder.awaitGrant(t)
@@ -108,7 +108,7 @@ func TestWithdrawingAnAbandonedRequestLeavesItsLease(t *testing.T) {
 
 // A client gives up just as it is granted the whole quota. It has used nothing, so the next client gets the quota.
 func TestAWithdrawnGrantIsRefunded(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		declareQuota(t, e)
 		request := onePermit("api", noWait)
@@ -126,7 +126,7 @@ func TestAWithdrawnGrantIsRefunded(t *testing.T) {
 
 // Two runs of a job know one lease string. The run that does not have the exclusive key must leave the lease alone.
 func TestAnotherCallCannotAttachOrReleaseALeaseWithAnExclusiveKey(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := workerRequest(noWait)
 		request.ExclusiveKey = true
@@ -146,7 +146,7 @@ func TestAnotherCallCannotAttachOrReleaseALeaseWithAnExclusiveKey(t *testing.T) 
 
 // An operator revokes a lease while its holder is between two connections.
 func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		request := mutexRequest("db", noWait)
 		request.Revocable = true
@@ -163,7 +163,7 @@ func TestAHolderThatAttachesARevokedLeaseIsToldToStop(t *testing.T) {
 
 // A closed engine renews and grants nothing. Its clients must hear that, so that they can turn to another server.
 func TestCloseEndsHoldersWaitersAndLaterRequests(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
 		holder.awaitGrant(t)
@@ -182,7 +182,7 @@ func TestCloseEndsHoldersWaitersAndLaterRequests(t *testing.T) {
 
 // A renewal fails during an outage. If the next leader got it, it would extend a lease whose holder has given up.
 func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)

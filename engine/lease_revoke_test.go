@@ -2,15 +2,14 @@ package engine
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The leader revokes a lease, and stops before the holder's server has heard of that. The next leader must tell the
 // holder. This holder never releases and may still be working, so the waiter must get the permit only after the TTL.
 func TestARevokedHolderIsToldOnceAndKeepsItsPermitThroughAFailover(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, nodes, now := newNetwork(), newMemoryNodes(3), newTestClock()
 		a := n.start(t, "a", nodes, Config{Now: now})
 		b := n.start(t, "b", nodes, Config{Now: now})

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // One of three nodes is killed, which resets its connection. It refuses new connections until it is back.
@@ -28,7 +28,7 @@ func TestTheLogOfAnOutageSaysEachReasonOnceAndInTime(t *testing.T) {
 		500 * time.Millisecond: {down, out, up},
 		10 * time.Second:       {down, stillDown, out, up},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var log strings.Builder
 			nodes := newMemoryNodes(3)
 			node := quorumtest.NewWire(nodes[2])

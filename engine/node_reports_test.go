@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -43,7 +44,7 @@ func (n *adjustableNode) adjust(r quorum.Record, err error) (quorum.Record, erro
 
 // Fences follow the node's clock, which was an hour ahead and is corrected between two leaders.
 func TestFencesGrowWhenTheClockOfTheNodeIsSetBack(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := &adjustableNode{Node: quorum.NewMemory("memory")}
 		node.hoursAhead.Store(1)
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock()}
@@ -64,7 +65,7 @@ func TestFencesGrowWhenTheClockOfTheNodeIsSetBack(t *testing.T) {
 
 // A monthly quota is spent. Then the node's clock reaches the next month, while the leader's own clock does not.
 func TestTheWindowOfAQuotaFollowsTheClockOfTheNode(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := &adjustableNode{Node: quorum.NewMemory("memory")}
 		e := open(t, Config{Nodes: []Node{node}})
 		declareQuota(t, e)
@@ -79,7 +80,7 @@ func TestTheWindowOfAQuotaFollowsTheClockOfTheNode(t *testing.T) {
 
 // A user's leases have filled the node. That user gets no more until the node has room again.
 func TestAFullNodeRefusesNewLeasesOnlyWhileItIsFull(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		node := &adjustableNode{Node: quorum.NewMemory("memory")}
 		e := open(t, Config{Nodes: []Node{node}})
 		requestLease(e, mutexRequest("first", noWait), autoRenewed).awaitGrant(t)
@@ -97,7 +98,7 @@ func TestAFullNodeRefusesNewLeasesOnlyWhileItIsFull(t *testing.T) {
 // A snapshot has lost the last fence, and the node's clock was set back too. Only the term still shows how far the
 // fences had come.
 func TestFencesGrowWhenTheNodeLosesDataAndItsClockIsSetBack(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		memory := quorum.NewMemory("memory")
 		node := &adjustableNode{Node: memory}
 		cfg := Config{Nodes: []Node{node}, Now: newTestClock()}

@@ -50,7 +50,7 @@ func changeTo(err error, entries ...Entry) func(func(string) string) ([]Entry, e
 // An operator who has lowered a limit or paused a semaphore relies on that. A failover could undo a change that the
 // nodes do not have yet.
 func TestAnOperatorIsAnsweredOnlyAfterTheCommit(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		declareQuota(t, e)
@@ -98,7 +98,7 @@ func TestAnOperatorIsAnsweredOnlyAfterTheCommit(t *testing.T) {
 
 // A holder that is told of a break does not release. If a failover undid the break, the permit would stay taken.
 func TestAHolderHearsOfABreakOnlyAfterItsCommit(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		holder := requestLease(e, mutexRequest("db", noWait), autoRenewed)
@@ -121,7 +121,7 @@ func TestAHolderHearsOfABreakOnlyAfterItsCommit(t *testing.T) {
 
 // The server's Guard refuses an operator whose token is not for all semaphores of a lease.
 func TestAGuardThatRefusesLeavesLeasesAndWaitersAlone(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		holder, waiter := holdWithWaiter(t, e)
 		forbidden := errors.New("forbidden")
@@ -147,7 +147,7 @@ func TestAGuardThatRefusesLeavesLeasesAndWaitersAlone(t *testing.T) {
 // Policies share the store with the leases and the signing secret. Change and Read must reach neither, also after a
 // restart, and a change that fails must leave nothing.
 func TestChangeStoresAllOrNothingAndReachesOnlyValues(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{Nodes: newMemoryNodes(1), Now: newTestClock()}
 		e := open(t, cfg)
 		declareQuota(t, e)
@@ -175,7 +175,7 @@ func TestChangeStoresAllOrNothingAndReachesOnlyValues(t *testing.T) {
 
 // A backup lacks later leases. They may be of a template that had no semaphore yet, or date from a higher ttl_max.
 func TestARestoreWaitsForTheLongestLeaseThatMayBeMissing(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		_, _, err := e.PutTemplate(t.Context(), "t/*", Definition{Limit: 1, TTLMax: 2 * time.Hour}, Condition{}, "")
 		testenv.NoError(t, err)

@@ -4,13 +4,14 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestOverlappingUpdatesOfOneUserAreAllApplied(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		const calls = 40
 		var work sync.WaitGroup
@@ -39,7 +40,7 @@ func TestOverlappingUpdatesOfOneUserAreAllApplied(t *testing.T) {
 }
 
 func TestPauseDeclaresOnlyWhatFollowsNoTemplate(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.PutTemplate(t.Context(), "d/*", Definition{Limit: 1}, Condition{}, "ann")))
 		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
@@ -55,7 +56,7 @@ func rebootWithSlowSave(t *testing.T) (w *world, second *server, mayFinish *atom
 }
 
 func TestACallWithoutAWaitIsKeptBackForAQuickSave(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, second, mayFinish := rebootWithSlowSave(t)
 
 		call := consumeOne(second, "quota")
@@ -77,7 +78,7 @@ func TestACallWithoutAWaitIsKeptBackForAQuickSave(t *testing.T) {
 }
 
 func TestQuotasWaitForASlowSaveUntilAnOperatorResumes(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, second, _ := rebootWithSlowSave(t)
 		waiter := requestLease(second.Engine, Acquire{Wants: []Want{{Semaphore: "quota", Permits: 1}}, Wait: time.Hour}, notRenewed)
 
@@ -102,7 +103,7 @@ func TestQuotasWaitForASlowSaveUntilAnOperatorResumes(t *testing.T) {
 }
 
 func TestAfterAPowerCutOnlyLimitsPauseForTheDefaultTTL(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, first := newRebootWorld(t)
 		mustAcquire(t, first, "lock", 30*time.Second)
 		w.kill(first)

@@ -3,13 +3,13 @@ package engine
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/semaphore"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestTheLeadersErrorReachesTheClientThatCancelsACall(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var e Engine
 		e.clients.open(newTestClock(), func() string { return "" })
 		defer e.clients.close()

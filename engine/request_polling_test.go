@@ -36,7 +36,7 @@ func askOnce(e *Engine, a Acquire, place string) Event {
 // killed while they all wait, so the pollers need their places.
 func TestPollersAndWaitersAreServedInTheOrderOfTheirArrival(t *testing.T) {
 	for _, killLeader := range []bool{false, true} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, 1)
 			leader := w.start("a")
 			others := []*server{w.start("b"), w.start("c")}
@@ -104,7 +104,7 @@ func (m *listMeter) Ended(_, reason string, _ time.Duration) { m.add("ended: ", 
 // One poller never comes back, one collects after 5 s, and one gives up. Only the last counts as refused, and no lease
 // counts as expired, which would fire an alert.
 func TestTheMetricsAndTheHistoryTellWhatBecameOfPollers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		meter := &listMeter{}
 		e := open(t, Config{Nodes: newMemoryNodes(1), Now: newTestClock(), Meter: meter})
 		time.Sleep(time.Second) // The leader has gathered its waiters by then.

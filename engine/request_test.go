@@ -3,9 +3,8 @@ package engine
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // This test checks the table at the top of request.go. It brings a request for the only permit of db into a state, and
@@ -38,7 +37,7 @@ func TestEachMethodOfARequestInEachState(t *testing.T) {
 	} {
 		for i, method := range methods {
 			t.Run(state+"/"+method.name, func(t *testing.T) {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					wire, nodes := newWiredNode()
 					e := open(t, Config{Nodes: nodes})
 					db := Definition{Limit: 1, TTL: ttl}

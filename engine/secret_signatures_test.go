@@ -20,7 +20,7 @@ func requestAtPlace(e *Engine, a Acquire, place string) client {
 
 // Everybody who may read sees the ID of a lease. Only the whole lease string may release it or take it over.
 func TestANearMissOfALeaseStringReachesNoLease(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		other := requestLease(e, mutexRequest("other", noWait), notRenewed).awaitGrant(t)
@@ -42,7 +42,7 @@ func TestANearMissOfALeaseStringReachesNoLease(t *testing.T) {
 // A client tries to jump the queue with an edited place, with that of another semaphore, and with one whose secret has
 // leaked and was replaced.
 func TestOnlyAGenuinePlaceOfThePresentSecretGetsAhead(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		requestLease(e, mutexRequest("db", noWait), autoRenewed).awaitGrant(t)
 		time.Sleep(time.Second) // An arrival at 0 would stand for no place.
@@ -66,7 +66,7 @@ func TestOnlyAGenuinePlaceOfThePresentSecretGetsAhead(t *testing.T) {
 // A server starts while its node is down, so its secret is still empty. Anybody can sign with the empty secret. But
 // the server must not call a signature invalid either, because a holder would then give up a good lease.
 func TestAServerWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		wire.Set(quorumtest.Silence)
 		e, err := Open(Config{Nodes: nodes, Now: newTestClock()})
@@ -93,7 +93,7 @@ func TestAServerWithoutTheSecretSignsNothingAndJudgesNothing(t *testing.T) {
 
 // The node fails while an operator replaces a leaked secret, and is back soon. The old secret is then still valid.
 func TestARotationThatWasNotStoredIsAnError(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wire, nodes := newWiredNode()
 		e := open(t, Config{Nodes: nodes})
 		wire.Set(quorumtest.Silence)

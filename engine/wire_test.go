@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/semaphore"
@@ -12,7 +13,7 @@ import (
 // A follower of the last release sends an acquire with a rate as "acquire_rated". The rate allows one consume an hour.
 func TestALeaderAppliesARateUnderEitherNameOfTheCommand(t *testing.T) {
 	for _, name := range []string{"acquire", "acquire_rated", "acquire_named"} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork()
 			n.start(t, "leader", newMemoryNodes(1), Config{})
 			conn, err := n.dial("follower")(t.Context(), "leader")

@@ -4,8 +4,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A caller, which is a user of a semaphore, becomes a suspect when a policy fails on its request. Each suspect has a
@@ -48,7 +46,7 @@ func TestABreakerThatHasClosedBeginsAfresh(t *testing.T) {
 // All slots are taken by calls that loop, and their timeouts open the breaker. A new call is then refused without a
 // wait, and a call that was already waiting for a slot does not run.
 func TestAnOpenBreakerRefusesNewCallsAndThoseThatWait(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, _ := newHost(t, Config{Engine: Interpreter, Slots: 1})
 		mustPut(t, h, "p", constantPolicy(1))
 		r := h.acquireLoadedRunner("p", "")
@@ -72,7 +70,7 @@ func TestAnOpenBreakerRefusesNewCallsAndThoseThatWait(t *testing.T) {
 
 // One fault must not halve a user's slots for good.
 func TestASuspectIsForgotten(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var s suspects
 		s.recordFault(caller{}, 1)
 

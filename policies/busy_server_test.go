@@ -76,7 +76,7 @@ func TestACallOutlastsOnePauseAndAllItsTriesAreBounded(t *testing.T) {
 		"an interpreted loop": {calls: loops, awaitsCompiler: true, wantFault: FaultNotLoaded, wantTook: 500 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				_, r := newDelayedRunner(t, c.calls...)
 				r.program.awaitsCompiler.Store(c.awaitsCompiler)
 				if c.probe {
@@ -120,7 +120,7 @@ func TestABreakerStaysOpenWhileItsCallerWouldOverloadTheInterpreter(t *testing.T
 		"compiled code":         {intervals: []time.Duration{10 * ms}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				const work = 132 * ms
 				_, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: work}}, 4)...)
 				for _, i := range r.idle {
@@ -173,7 +173,7 @@ func TestTheStepsOfARequestAreBoundedTogether(t *testing.T) {
 		"slow": {calls: slow, takenFor: 1900 * ms, timeout: 500 * ms, wantErr: ErrUnavailable, wantTook: 4520 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				h, r := newDelayedRunner(t, c.calls...)
 				for range cap(r.slots) {
 					r.slots <- struct{}{}
@@ -279,7 +279,7 @@ func TestAStartThatIsTooMuchForTheInterpreterFailsOnlyTemporarily(t *testing.T) 
 // A program joins an engine and a host by itself. In each round, another host replaces the policy, and a new reign
 // begins. A request then arrives before the program has called Lead again.
 func TestARequestBeforeLeadIsWeighedByTheVersionInForce(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, other := newFollowerHost(t, Config{Engine: Interpreter}), newFollowerHost(t, Config{Engine: Interpreter})
 		began := time.Now()
 		e, err := engine.Open(engine.Config{
@@ -357,7 +357,7 @@ func TestStartsOfFreshInstancesAreBounded(t *testing.T) {
 }
 
 func TestShadowsHaveAsManySlotsAndTakeNoneFromEnforcedCalls(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, r := newDelayedRunner(t, slices.Repeat([]delayedCall{{work: time.Hour}}, 4)...)
 		for range 20 {
 			h.askShadow(engine.Binding{Name: "p"}, &request{requested: 1}, Answer{})

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/tetratelabs/wazero/api"
@@ -40,7 +41,7 @@ func TestTheSemaphoresOfARequestShareItsTimeForWaiting(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				h, r := newDelayedRunner(t)
 				block(h, r)
 				s := semaphoreWith("p", "")
@@ -59,7 +60,7 @@ func TestTheSemaphoresOfARequestShareItsTimeForWaiting(t *testing.T) {
 }
 
 func TestOneWaitForASlotDoesNotUseUpTheTimeOfARequest(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		req := &request{clientWaits: true, now: time.Now()}
 
 		if got := req.limitWait(defaultSlotTimeout); got != 2*time.Second {
@@ -83,7 +84,7 @@ func TestACallEndsWithTheTimeOfItsRequest(t *testing.T) {
 		"a fast policy still answers":                    {time.Minute, 19 * ms, "", 19 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				_, r := newDelayedRunner(t, delayedCall{work: c.work}, delayedCall{work: c.work})
 				began := time.Now()
 				req := &request{requested: 1, clientWaits: true, now: began.Add(-c.age)}
@@ -100,7 +101,7 @@ func TestACallEndsWithTheTimeOfItsRequest(t *testing.T) {
 
 // No client waits for a shadow, so it gets its whole timeout even after the enforced policy has used up the time.
 func TestAShadowOutlastsTheTimeOfItsRequest(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, _ := newDelayedRunner(t, delayedCall{work: 100 * time.Millisecond})
 		s := semaphoreWith("", "p")
 		acquire := &engine.Acquire{Wants: []engine.Want{{Semaphore: s.Name, Permits: 1}}}
@@ -123,7 +124,7 @@ func (trappingCall) CallWithStack(context.Context, []uint64) error { return erro
 // Only the first instance crashes, so a second try would get an answer.
 func TestACrashIsFinalHoweverLateOrSlowTheCall(t *testing.T) {
 	for _, awaitsCompiler := range []bool{false, true} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			_, r := newDelayedRunner(t, delayedCall{})
 			r.idle[len(r.idle)-1].evaluate = trappingCall{}
 			r.program.awaitsCompiler.Store(awaitsCompiler)
@@ -160,7 +161,7 @@ func TestHowOftenAFailingCallIsTried(t *testing.T) {
 		"a crash without a client":  {(*runner).evaluatePatiently, trappingCall{}, TimeoutMin, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				_, r := newDelayedRunner(t, make([]delayedCall, 8)...)
 				for _, i := range r.idle {
 					i.evaluate = c.call
@@ -236,7 +237,7 @@ func (s *reigningStore) Leader() (engine.Leader, <-chan struct{}) {
 
 // Requests for an unknown policy find no runner, so each checks whether the policies are outdated.
 func TestRequestsReadThePoliciesOnceForEachChangeOfTheLeader(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h := newFollowerHost(t, Config{Engine: Interpreter})
 		store := &reigningStore{memoryStore: &memoryStore{}, changed: make(chan struct{})}
 		testenv.NoError(t, h.Lead(t.Context(), store))

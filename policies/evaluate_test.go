@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
@@ -65,7 +66,7 @@ func TestAnEvaluationNamesWhatTheServerWouldRefuse(t *testing.T) {
 
 // A follower has read no policies. It must send the caller to the leader, and not wait for them.
 func TestAFollowerEvaluatesNoStoredPolicy(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h := newFollowerHost(t, Config{Engine: Interpreter})
 
 		if _, err := h.Evaluate(t.Context(), "p", Question{}); !errors.Is(err, engine.ErrNotLeader) {

@@ -2,6 +2,7 @@ package policies
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -62,7 +63,7 @@ func TestHoursOfABinding(t *testing.T) {
 		"a list with one closed": {list(open, other, closed), true, 45 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) { // Virtual time begins on a Saturday at midnight.
+			synctest.Test(t, func(t *testing.T) { // Virtual time begins on a Saturday at midnight.
 				time.Sleep(15 * time.Second)
 
 				denial, validFor := new(Host).Hours(test.binding)

@@ -22,7 +22,7 @@ import (
 // The first binding is refused, because its policy does not exist. That is uploaded while the second one is checked.
 func TestAnOverlappingUploadMakesARefusedBindingValid(t *testing.T) {
 	values := valuesWithPAndQ(t)
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h := newLeading(t, &memoryStore{values: values})
 		h.onSignal(1, func() { mustPut(t, h.Host, "new", constantPolicy(1)) })
 
@@ -59,7 +59,7 @@ func TestAnOverlappingCloseLeavesNoVersionLoaded(t *testing.T) {
 	maps.Copy(calls, otherCalls)
 	for name, call := range calls {
 		for moment, reached := int64(1), true; reached; moment++ {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				h := newLeading(t, &memoryStore{values: maps.Clone(values)})
 				wait := h.onSignal(moment, func() { _ = h.Close() }) // Only a compiler can fail to close.
 
@@ -108,7 +108,7 @@ func TestAnOverlappingChangeDiscardsTheRunnerThatIsBeingMade(t *testing.T) {
 
 // A request and a shadow each wait for their only slot at a policy, which is deleted meanwhile.
 func TestAnOverlappingDeletionLetsTheCallsUnderWayFinish(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, _ := newHost(t, Config{Engine: Interpreter, Slots: 1})
 		mustPut(t, h, "p", constantPolicy(3))
 		r := h.policies["p"].versions[sumOf(constantPolicy(3))].runner
@@ -207,7 +207,7 @@ func (c signalingContext) Done() <-chan struct{} {
 
 // The code is removed twice while its load waits for another one. Each time, the module must wait for a child again.
 func TestAnOverlappingRemovalOfCodeMakesACompilationBeginAgain(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newIdleCompiler(t)
 		m, interruptible, err := inspect(constantPolicy(1))
 		testenv.NoError(t, err)
@@ -238,7 +238,7 @@ func TestAnOverlappingRemovalOfCodeMakesACompilationBeginAgain(t *testing.T) {
 
 // A child may be writing into the directory, and a load may be reading from it.
 func TestAnOverlappingCompilationOrLoadKeepsItsCode(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newIdleCompiler(t)
 		c.setCompiled("sum", true)
 		testenv.NoError(t, os.Mkdir(filepath.Join(c.dir.path, "sum"), 0o700))

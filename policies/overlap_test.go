@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -177,7 +178,7 @@ const (
 
 // play makes the other call at a moment. It returns false if the slow call has ended before that.
 func (o overlap) play(t *testing.T, moment int64) (got overlapOutcome, reached bool) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := &memoryStore{values: maps.Clone(o.values)}
 		h := newLeading(t, store)
 		otherHost := h
@@ -324,7 +325,7 @@ func TestUploadsAndTheirDryRunsStartInstancesOneAtATime(t *testing.T) {
 	}
 	for firstName, first := range calls {
 		for secondName, second := range calls {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				h := newLeading(t, &memoryStore{values: map[string]string{}})
 				var signals atomic.Int64
 				var done <-chan struct{}

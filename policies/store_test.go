@@ -47,7 +47,7 @@ func newRivalHosts(t *testing.T) (h, rival *Host, store *interruptedStore) {
 // A server leads for the second time, and another leader has replaced the policy in between. Until the server has read
 // the store again, a request must wait, and must not be decided by the old version.
 func TestAPolicyOfAnEarlierReignDecidesNothing(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, rival, store := newRivalHosts(t)
 		mustPut(t, rival, "p", constantPolicy(2))
 		mustPut(t, rival, "new", constantPolicy(2))
@@ -126,7 +126,7 @@ func TestTheModulesOfADamagedRecordAreKept(t *testing.T) {
 
 // A module cannot be read once. Its semaphores must recover without an upload or an election.
 func TestAVersionThatFailedToLoadIsTriedAgain(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, h, store := newRivalHosts(t)
 		testenv.NoError(t, h.Lead(t.Context(), store))
 		values := store.values

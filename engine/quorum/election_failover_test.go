@@ -90,7 +90,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				reigns := make(chan *quorum.Reign, 100)
 				old := c.start("old")
@@ -127,7 +127,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 // SetSolo(true) tells the nodes that no follower is connected to the leader. Another server then takes over within
 // 5 s. Each server tries that only once, or servers that cannot reach each other would take turns for ever.
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		reigns := make(chan *quorum.Reign, 100)
 		for _, name := range []string{"a", "b"} {
@@ -173,7 +173,7 @@ func TestAServerThatCallersReachGetsOneMoreChallenge(t *testing.T) {
 		{callersReach: "b", wantLeaders: "abab"},
 		{callersReach: "ab", wantLeaders: "ababa"},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, 3)
 			leaders := make(chan string, 100)
 			servers := map[rune]*server{}
@@ -211,7 +211,7 @@ func TestAServerThatCallersReachGetsOneMoreChallenge(t *testing.T) {
 // A follower calls Suspect if the leader's port refuses it, which cuts its election timeout to 250 ms at most. A living
 // leader calls Reassure, which writes often enough even for that timeout.
 func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		a := c.start("a")
 		defer a.Close()
@@ -240,7 +240,7 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 }
 
 func TestASplitVoteIsRepeatedSoon(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		reigns := make(chan *quorum.Reign, 100)
 		old := c.start("old")
@@ -285,7 +285,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 		{name: "three distant leaders that send slowly", leaders: 3, rtt: 150 * ms, sending: 900 * ms},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				reigns := make(chan *quorum.Reign, 100)
 				slowReload := func(ctx context.Context, op string, deliver func() error) error {
@@ -328,7 +328,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 
 // While the winner reads the state, a node with a newer batch becomes usable. Starting over would double the outage.
 func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const rtt, perPage = 10 * time.Millisecond, time.Second
 		c := newCluster(t, 3)
 		old := c.start("old")
@@ -382,7 +382,7 @@ func (c *cluster) beginHandover() (successor, late *server) {
 }
 
 func TestAFollowerThatSeesAResignationLateLeavesTheSuccessorAlone(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		successor, late := newCluster(t, 3).beginHandover()
 		defer successor.Close()
 		defer late.Close()
@@ -407,7 +407,7 @@ func TestASuccessorThatDiesInAHandoverIsReplaced(t *testing.T) {
 		"by a new server": {restarts: true, within: 300 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				successor, next := c.beginHandover()
 				defer successor.Close()

@@ -121,7 +121,7 @@ func TestWhichChangesRestartTheElectionTimeout(t *testing.T) {
 		{"a retry on a node that has lost data", changes{b6, afterLoss(b7)}, true},
 		{"a retry on a node that was just reloaded", changes{afterLoss(b6), b7}, true},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			r := stoppedFollower(t)
 
 			show(r.nodeConns, test.changes...)
@@ -136,7 +136,7 @@ func TestWhichChangesRestartTheElectionTimeout(t *testing.T) {
 
 // A failed term lengthens the election timeout, and a new candidate makes the others poll often.
 func TestAnotherServersRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := stoppedFollower(t)
 		type result struct {
 			failedTerms int
@@ -174,7 +174,7 @@ func TestACandidateSkipsFiveTermsIfAQuorumShowsARetry(t *testing.T) {
 		"two nodes, of which one is up": {retried: 2, down: 1, wantTerm: 8},
 		"it has asked for a later term": {retried: 3, ownTerm: 20, wantTerm: 21},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			r := stoppedFollower(t)
 			show(r.nodeConns, voteFor("b", 6))
 			if test.retried > 0 {
@@ -195,7 +195,7 @@ func TestACandidateSkipsFiveTermsIfAQuorumShowsARetry(t *testing.T) {
 
 // The first election is a cold start, which needs every node. For the second, two nodes suffice.
 func TestASlowNodeIsAskedOnlyIfItIsNeededAndIsForgivenByACommit(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes := threeNodes()
 		for _, want := range [][]string{{"a", "b", "c"}, {"b", "c"}} {
 			r := openSelf(t, nodes...)
@@ -238,7 +238,7 @@ func TestAServerHasOneChallengeAndASecondIfCallersReachIt(t *testing.T) {
 		{2, true, "http://self", rights{false, true}},
 		{0, true, "", rights{false, false}},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			r := stoppedFollower(t)
 			r.cfg.Announce = test.announce
 			r.challenges = test.challenges
@@ -266,7 +266,7 @@ func TestChallengesAreForgottenOnceALeaderHasWrittenWithFollowersForTenSeconds(t
 		"without a batch":   {"5 old", polledAfter(time.Minute, noChange), 2},
 		"without followers": {soloMark + "5 old", polledAfter(time.Minute, batchOf(5, 3)), 2},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			r := stoppedFollower(t)
 			r.challenges = 2
 

@@ -7,11 +7,11 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A sick server still reaches the nodes and gets their votes, but some of its calls fail or are slow. These tests
@@ -117,7 +117,7 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 				const observed = 15 * time.Second
 				var pauses []time.Duration
 				for range sickRuns {
-					testenv.VirtualTime(t, func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
 						c := newSlowCluster(t, nodes, leasesOf(1))
 						test.play(c)
 
@@ -138,7 +138,7 @@ func TestASickServerGivesWayToAHealthyOne(t *testing.T) {
 // The sick leader takes a new term four times a second. The healthy server's requests for votes take 400 ms, so the
 // term after the last one that it has seen is always taken when they arrive.
 func TestAHealthyServerOutbidsTheRetriesOfASickOne(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, leasesOf(1))
 		c.addFollower("healthy").setFault(func(_ context.Context, op string, deliver func() error) error {
 			if op == "promise" {
@@ -158,7 +158,7 @@ func TestAHealthyServerOutbidsTheRetriesOfASickOne(t *testing.T) {
 func TestALeaderThatKeepsTakingNewTermsStays(t *testing.T) {
 	const ms = time.Millisecond
 	for _, followerDistance := range []time.Duration{ms, 400 * ms, 700 * ms, 800 * ms, 850 * ms, 900 * ms} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, leasesOf(1))
 			c.addFollower("follower").setFault(latency(followerDistance, 0))
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -127,7 +128,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for range 1 + test.repeats {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					c := newSlowCluster(t, 3, test.state)
 					if !test.sawLeader {
 						c.first.setFault(quorumtest.Silence)
@@ -154,7 +155,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 // The slow server hears of the new leader from one node, while its last polls of the others show a long silence.
 func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 	for range 10 { // The order of the polls is random.
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, goPolicy())
 			c.startWithBandwidth("slow", 500)
 			c.first.Close()
@@ -172,7 +173,7 @@ func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 }
 
 func TestAServerThatWasSlowIsQuickAgainOnceAnotherHasLed(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
 		slow := c.startWithBandwidth("slow", 500)
 		c.first.Close()
@@ -202,7 +203,7 @@ func TestALoneServerLeadsSoonAfterAnOutage(t *testing.T) {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s on %d nodes", name, nodes), func(t *testing.T) {
 				for lasts := shortest; lasts < 40*time.Second; lasts += 3300 * time.Millisecond {
-					testenv.VirtualTime(t, func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
 						c := newSlowCluster(t, nodes, leasesOf(1))
 						c.first.setFault(o.until(time.Now().Add(lasts)))
 						time.Sleep(lasts)
@@ -218,7 +219,7 @@ func TestALoneServerLeadsSoonAfterAnOutage(t *testing.T) {
 // At the end of an outage the nodes vote, but their answers are too late. A slow server sees the same, but this
 // server has nobody to give way to.
 func TestALoneServerLeadsSoonAfterAnOutageThatEndsWithLateVotes(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(1))
 		c.first.setFault(outage{calls: []string{"promise", "write"}, hangs: true}.until(time.Now().Add(time.Hour)))
 		time.Sleep(15 * time.Second)
@@ -265,7 +266,7 @@ func (o outage) until(end time.Time) quorumtest.Fault {
 // A batch is never split, so the slow leader would try to write this one in term after term.
 func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 	for range 20 { // With a lucky election timeout, the healthy server gets in between two terms anyway.
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, leasesOf(10))
 			c.first.uplink.kbits.Store(1000)
 			c.reign.Write(goPolicy()[:1], nil)
@@ -280,7 +281,7 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 
 // The slow node votes first and has the newest batch, so each election that counts its vote must read from it.
 func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, goPolicy())
 		next := c.startWithBandwidth("next", unlimited)
 		next.links[0].kbits.Store(900)
@@ -318,7 +319,7 @@ func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
 	} {
 		run := func(event string, play func(*testing.T, *slowCluster)) {
 			t.Run(name+"/"+event, func(t *testing.T) {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					c := newSlowCluster(t, test.nodes, test.state)
 					c.slowDownNodes(test.kbits)
 					play(t, c)

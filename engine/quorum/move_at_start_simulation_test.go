@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -32,7 +33,7 @@ func TestSimulationOfStartsWithAnOldAndANewStore(t *testing.T) {
 	simSeeds.Run(t, func(t *testing.T, seed uint64) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		for range pastsPerSeed {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := &twoStores{cluster: newCluster(t, 7), random: random}
 				s.choosePast()
 				s.replay(s.past)
@@ -48,7 +49,7 @@ func TestSimulationOfStartsWithAnOldAndANewStore(t *testing.T) {
 // The random pasts seldom have a list that shrinks, a full node and a move that is killed at the right step.
 func TestAnUnfinishedMoveToAFullNodeIsFinished(t *testing.T) {
 	for changes := 1; changes < 10; changes++ {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s := &twoStores{cluster: newCluster(t, 4), from: "abc", to: "d"}
 			s.past = fmt.Sprint("serve abc, begin abc d ", changes)
 			s.newSide = map[string]condition{"d": {full: true}}

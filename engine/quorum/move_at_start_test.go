@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -166,7 +167,7 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				nodes := newCluster(t, 7)
 				nodes.replay(c.past)
 				fault := func(_ context.Context, op string, deliver func() error) error {
@@ -200,7 +201,7 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 func TestEnsureMovedFinishesAMoveAfterANewNodeWasReplacedByAnEmptyOne(t *testing.T) {
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
 		for _, replaced := range []string{"d", "f"} {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				nodes := newCluster(t, 6)
 				nodes.replay("serve abc")
 				done, _ = nodes.ensureMoved("abc", "def", "", killedAfter(steps))
@@ -224,7 +225,7 @@ func TestEnsureMovedFinishesAMoveThatWasKilledAtAnyStep(t *testing.T) {
 		from, to := lists[0], lists[1]
 		t.Run(from+" to "+to, func(t *testing.T) {
 			for steps, done := 0, false; !done && !t.Failed(); steps++ {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					nodes := newCluster(t, 6)
 					nodes.subset(from).mustServe(usedState...)
 					done, _ = nodes.ensureMoved(from, to, "", killedAfter(steps))

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -20,7 +21,7 @@ import (
 // onSevenNodes runs a subtest in virtual time, with the nodes a to g.
 func onSevenNodes(t *testing.T, name string, test func(t *testing.T, nodes *cluster)) {
 	t.Run(name, func(t *testing.T) {
-		testenv.VirtualTime(t, func(t *testing.T) { test(t, newCluster(t, 7)) })
+		synctest.Test(t, func(t *testing.T) { test(t, newCluster(t, 7)) })
 	})
 }
 
@@ -282,7 +283,7 @@ func (n *redirectedNode) Connect(ctx context.Context) (quorum.Conn, error) {
 
 // The server's own node restarts meanwhile, so the server needs a cold start there.
 func TestAServerRecoversAfterItsAddressLedToAForeignCluster(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
 		nodes.replay("serve bcd")
 		address := &redirectedNode{Node: nodes.nodes[a]}
@@ -366,7 +367,7 @@ func TestAMoveRefusesTheMarkOfAnEarlierMove(t *testing.T) {
 // takes the vote of d and is killed. A third one is killed after one change. If that change were another vote of d, the
 // mark of the first mover would look outdated.
 func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes := newCluster(t, 4)
 		nodes.replay("serve a")
 		d := nodes.subset("d").nodes[0]
@@ -392,7 +393,7 @@ func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
 // the first move must not take that for its own mark, and open a copy that lacks the lease.
 func TestAMoveThatWasReplacedOpensNoOutdatedCopy(t *testing.T) {
 	for changes, replaceable := 0, true; replaceable; changes++ {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			oldPrefix, newPrefix := newCluster(t, 3), newCluster(t, 3)
 			oldPrefix.subset("a").mustServe(quorum.Entry{Key: "fence", Value: "1"})
 			first := func(fault quorumtest.Fault) quorum.MoveConfig {
@@ -422,7 +423,7 @@ func TestAMoveThatWasReplacedOpensNoOutdatedCopy(t *testing.T) {
 }
 
 func TestEnsureMovedDoesNotWaitForANewNodeWithForeignData(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes := newCluster(t, 2)
 		nodes.replay("serve a")
 		foreign := nodes.subset("b").wired(quorumtest.FailWrites(quorum.ErrForeignData))

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A rename is a quorum.Move in which the old names of the nodes no longer answer, but most of those nodes are in the
@@ -63,7 +63,7 @@ func (c *cluster) serveRenamed() (*quorum.Reign, error) {
 func TestARenameKilledAtAnyStepCanBeRepeatedAndNeverLetsBothListsServe(t *testing.T) {
 	for _, list := range []string{"abc", "abd", "dab", "abcde"} {
 		for steps, done := 1, false; !done && !t.Failed(); steps++ {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				nodes := newCluster(t, 5)
 				from, to := nodes.subset("abc"), nodes.subset(list)
 				from.mustServe(usedState...)
@@ -135,7 +135,7 @@ func TestARenameRefusesWhatMayNotBeTheOldNodes(t *testing.T) {
 			return "d", "e"
 		},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			nodes := newCluster(t, 6)
 			nodes.subset("abc").mustServe(heldLease...)
 			from, to := prepare(nodes)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -82,7 +83,7 @@ func (d disturbedMove) runAtEachCall(t *testing.T) int {
 	for over := false; !over; d.call++ {
 		over = true // This ends the loop if the schedule is aborted.
 		t.Run(fmt.Sprintf("%+v", d), func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) { over = d.run(t) })
+			synctest.Test(t, func(t *testing.T) { over = d.run(t) })
 		})
 	}
 	return d.call

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
@@ -22,7 +23,7 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		for servers := 1; servers <= 3; servers++ {
 			t.Run(fmt.Sprintf("%d nodes and %d servers", nodes, servers), func(t *testing.T) {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					c := newSlowCluster(t, nodes, leasesOf(10))
 					for i := 1; i < servers; i++ {
 						c.startWithBandwidth(fmt.Sprint("follower", i), unlimited)
@@ -53,7 +54,7 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 func TestBriefStallsCauseNoReload(t *testing.T) {
 	for _, arrives := range []bool{false, true} {
 		t.Run(fmt.Sprint("the stalled write arrives: ", arrives), func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				c := newSlowCluster(t, 1, leasesOf(10))
 				c.slowDownNodes(2000)
 				c.reign.Write(sizedEntries("first/", 1, 1<<20), nil) // This write times out, which sets the limit.
@@ -93,7 +94,7 @@ func TestBriefStallsCauseNoReload(t *testing.T) {
 
 // Another server takes over during each stall, so the stalled batch is never sent again.
 func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(10))
 		for i := range 3 {
 			c.first.uplink.kbits.Store(1)
@@ -119,7 +120,7 @@ func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
 
 // A reload would fail at the same entry, and its parts would keep the other servers from taking over.
 func TestOneLargeEntryCausesNoReload(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(100))
 		c.slowDownNodes(1000)
 

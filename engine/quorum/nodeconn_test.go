@@ -11,13 +11,12 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // A node fails for 150 s with an error whose text changes each time. After "node is down", the log takes three reasons a
 // minute, which makes ten warnings. Then the node fails for five minutes with one error, which is logged once.
 func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		r := newCluster(t, 3).start("r1", func(cfg *quorum.Config) {
 			cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))

@@ -11,7 +11,6 @@ import (
 
 	"github.com/permitd/permitd/engine/quorum"
 	"github.com/permitd/permitd/engine/quorum/quorumtest"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
@@ -34,7 +33,7 @@ type scenario struct {
 // runScenario runs a schedule on a new cluster, in virtual time.
 func runScenario(t *testing.T, schedule func(*scenario)) {
 	t.Helper()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &scenario{T: t, cluster: newCluster(t, 3), term: time.Now().Unix()}
 		defer func() {
 			for _, p := range s.servers {

@@ -8,7 +8,7 @@ import (
 
 // Overtake lets f get as far as it can while the caller stands still, which forces an order on two calls that overlap.
 // It runs f in a new goroutine, and returns when f has returned or all other goroutines of the bubble are blocked. done
-// is closed when f has returned. Call it only within [VirtualTime], whose clock does not advance meanwhile.
+// is closed when f has returned. Call it only within [synctest.Test], whose clock does not advance meanwhile.
 //
 // The test must not be parallel, because f would count as blocked while another test holds a global mutex.
 //

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine/testenv"
 )
@@ -17,7 +18,7 @@ func TestAnOvertakerGetsAsFarAsTheFirstLockThatIsHeld(t *testing.T) {
 		"a writer after a reader": {readWrite.RLocker(), &readWrite},
 		"a reader after a writer": {&readWrite, readWrite.RLocker()},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			const handovers = 10_000
 			var steps atomic.Int64
 			c.held.Lock()
@@ -44,7 +45,7 @@ func TestAnOvertakerGetsAsFarAsTheFirstLockThatIsHeld(t *testing.T) {
 
 // A goroutine leaves its bubble while it starts a garbage collection, so its stack trace then names no bubble.
 func TestAnOvertakerThatCollectsGarbageDoesNotCountAsBlocked(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const collections = 300
 		var steps atomic.Int64
 

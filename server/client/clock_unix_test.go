@@ -4,13 +4,12 @@ package client
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestTimePassesWithoutTheSystemsBootClock(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const unknownClockID = 1000
 		now := systemClock(unknownClockID)
 		before := now()

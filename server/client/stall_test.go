@@ -6,14 +6,13 @@ import (
 	"net"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The far end of the pipe reads everything and never answers, not even the pings of HTTP/2.
 func TestASilentHTTP2ConnectionIsGivenUp(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		defer func() { _ = far.Close() }()
 		go func() { _, _ = io.Copy(io.Discard, far) }()

@@ -3,14 +3,13 @@ package latency
 import (
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // etcd sends each proposal as a message of its own. If those waited for room, benchmarks would slow etcd alone.
 func TestABurstOfSmallMessagesIsDelayedOnlyOnce(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const delay = 20 * time.Millisecond
 		from, sender := io.Pipe()
 		go func() {

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -44,10 +45,9 @@ func bubbleOf(t *testing.T) *bubble {
 	return b
 }
 
-// onVirtualTime runs a test in a bubble. Call it without t.Parallel: a bubble never waits, and under the race detector
-// it would take the only thread from the links of the tests in real time.
+// onVirtualTime runs a test in a bubble. Call it without t.Parallel, because a bubble never waits.
 func onVirtualTime(t *testing.T, test func(*testing.T)) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		bubbles.Store(t, &bubble{began: time.Now()})
 		t.Cleanup(func() {
 			time.Sleep(time.Minute) // goroutines that still sleep must end before the clock stops

@@ -3,6 +3,7 @@ package clitests
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/spf13/cobra"
 
@@ -128,7 +129,7 @@ func TestShellsCompleteLeasesPoliciesBudgetsAndSlots(t *testing.T) {
 // for the server.
 func expectCompletion(t *testing.T, want string, typed ...string) {
 	t.Helper()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		got := mustRun(t, append([]string{"__complete"}, typed...)...)
 		if got != want {
 			t.Errorf("%q is completed as %q, want %q", typed, got, want)

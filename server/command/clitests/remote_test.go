@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -221,7 +222,7 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 			}
 			return failed
 		})
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			r := permitd(t, "", strings.Fields("release "+lease+" --url "+front+" "+test.flags)...)
 			if took := time.Since(began); r.code != test.code || took != test.took {

@@ -12,7 +12,7 @@ import (
 )
 
 func TestTurnsAlternateBetweenTheOldestAndTheNewestHandshake(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var q handshakeQueue
 		turns := turnsMin(runtime.GOMAXPROCS(0))
 		for range turns {

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -73,7 +74,7 @@ func issue(t *testing.T, a *auth.Authority, issuer string, ttl time.Duration) st
 }
 
 func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		login(t, a, "", "unauthenticated")
 		login(t, a, "stranger", "unauthenticated")
@@ -92,7 +93,7 @@ func TestATokenHasTheRightsOfItsEntry(t *testing.T) {
 }
 
 func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		who := login(t, a, issue(t, a, "team", time.Hour), allowed)
 		if who.Name != "guest" || who.Issuer != "team" || who.Realm != "team" {
@@ -117,7 +118,7 @@ func TestAnIssuedTokenAllowsNoMoreThanItsIssuers(t *testing.T) {
 }
 
 func TestATokenExpiresWithItsIssuersButAWaitingRequestGoesOn(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		issuer := issue(t, a, "team", time.Minute)
 		token := issue(t, a, issuer, time.Hour)
@@ -131,7 +132,7 @@ func TestATokenExpiresWithItsIssuersButAWaitingRequestGoesOn(t *testing.T) {
 }
 
 func TestASignatureHoldsOnlyForItsTextItsUseAndItsCluster(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		token := issue(t, a, "team", time.Hour)
 		otherCluster := newAuthority(t)
@@ -149,7 +150,7 @@ func TestASignatureHoldsOnlyForItsTextItsUseAndItsCluster(t *testing.T) {
 }
 
 func TestReplacingTheFileRevokesAndNarrowsTokensInUse(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		wants := []engine.Want{{Semaphore: "team/a"}}
 		who := login(t, a, "team", allowed)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/permitd/permitd/engine"
 	"github.com/permitd/permitd/engine/semaphore"
@@ -44,7 +45,7 @@ func TestOneForeignSemaphoreIsRefusedWhereverItStands(t *testing.T) {
 
 // A user has a stream and a waiter open, and the tokens file takes away first the scopes and then the semaphore.
 func TestStreamsAndWaitersHaveOnlyThePresentRightsOfTheirToken(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		who := login(t, a, "team", allowed)
 		for _, rights := range []string{"scopes: [operate]", "scopes: [lease, read], semaphores: [team/b]"} {

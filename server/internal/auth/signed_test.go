@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine"
@@ -30,7 +31,7 @@ func loginAs(t *testing.T, a *auth.Authority, issuer *auth.Principal, name strin
 
 // The leader's clock goes back in a restore, and a wall clock can be wrong. Neither may prolong a token or its streams.
 func TestASignedTokenExpiresByEitherClock(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		who := loginAs(t, a, login(t, a, "team", allowed), "guest")
 		leaderBehind, wallBehind := *who, *who
@@ -46,7 +47,7 @@ func TestASignedTokenExpiresByEitherClock(t *testing.T) {
 
 // A connection was opened with a token of a leaked secret. Replacing the secret must end it.
 func TestReplacingTheSecretRevokesSignedTokensInUse(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		team := login(t, a, "team", allowed)
 		signed := loginAs(t, a, team, "guest")
@@ -61,7 +62,7 @@ func TestReplacingTheSecretRevokesSignedTokensInUse(t *testing.T) {
 // Realms keep apart the guests of two teams that have the same name. A guest must not leave its realm, or outlive its
 // team's entry, by issuing a further token.
 func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		// In a chain, each user issues the token of the next.
 		for chain, realm := range map[string]string{
@@ -86,7 +87,7 @@ func TestAChainOfTokensKeepsItsFirstIssuerAndItsRealm(t *testing.T) {
 
 // A restricted user has named a token "friend", and later the tokens file gets a real user of that name.
 func TestANameThatARestrictedUserChoseEndsWhenTheFileGetsIt(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		adminsGuest := loginAs(t, a, login(t, a, "admin", allowed), "guest")
 		ofAdminsGuest := loginAs(t, a, adminsGuest, "friend")
@@ -102,7 +103,7 @@ func TestANameThatARestrictedUserChoseEndsWhenTheFileGetsIt(t *testing.T) {
 
 // A user has two entries with different rights. Each entry keeps alive the tokens that it could issue.
 func TestAnyEntryOfItsIssuerKeepsATokenValid(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		// This entry has the name team and the token "second".
 		second := strings.Replace(entry("second", "scopes: [operate]"), "second", "team", 1)
@@ -119,7 +120,7 @@ func TestAnyEntryOfItsIssuerKeepsATokenValid(t *testing.T) {
 
 // A new tokens file has reached a follower, but not yet the leader, which does not know the issuer.
 func TestTheLeaderLeavesTheIssuerOfAForwardedRequestToTheFollower(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		signed, err := a.Sign(&auth.Principal{Name: "guest", Issuer: "new", For: "GET /v1/events"}, "forward")
 		testenv.NoError(t, err)
@@ -132,7 +133,7 @@ func TestTheLeaderLeavesTheIssuerOfAForwardedRequestToTheFollower(t *testing.T) 
 
 // The issuer has the first scope that it asks for, but not the second.
 func TestEveryScopeOfAnIssuedTokenIsChecked(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		made := guest()
 		made.Scopes = []string{auth.ScopeLease, auth.ScopeOperate}
@@ -145,7 +146,7 @@ func TestEveryScopeOfAnIssuedTokenIsChecked(t *testing.T) {
 
 // A token's size limits the work that a stranger can cause. Its issuer must hear at once that it would not work.
 func TestATokenThatIsTooLongIsNeitherIssuedNorAccepted(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		made := guest()
 		made.Semaphores = slices.Repeat([]string{strings.Repeat("x", 100)}, 100)
@@ -161,7 +162,7 @@ func TestATokenThatIsTooLongIsNeitherIssuedNorAccepted(t *testing.T) {
 
 // A server starts while its node is down. A client retries after ErrNoLeader, but gives up if its token is refused.
 func TestAServerWithoutTheSecretNeitherSignsNorRefusesATokenForGood(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		token := issue(t, newAuthority(t), "team", time.Hour)
 		node := quorumtest.NewWire(quorum.NewMemory("memory"))
 		node.Set(quorumtest.Silence)
@@ -203,7 +204,7 @@ func TestAGuestIsASignedTokenThatMayNotOperate(t *testing.T) {
 
 // A poller keeps its place while its user could still come back with some token.
 func TestAPollerStaysUntilItsSponsorLosesTheRightToAcquire(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		wanted := []string{"team/a1"}
 		own := login(t, a, "team", allowed)

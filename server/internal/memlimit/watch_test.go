@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -16,7 +17,7 @@ import (
 
 // Memory becomes low at 70% of the limit, and stays low until the use is below 60%. From 80%, load is shed.
 func TestLowMemoryDoesNotFlap(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		readings := []int{69, 70, 69, 71, 60, 59, 69, 90, 91}
@@ -45,7 +46,7 @@ func TestLowMemoryDoesNotFlap(t *testing.T) {
 // Go's memory limit is set to 90% of it.
 func TestALimitThatChangesIsFollowed(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(unlimited))
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), 5*time.Second)
 		defer stop()
 		const limitFile = "sys/fs/cgroup/memory.max"

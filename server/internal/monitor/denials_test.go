@@ -2,9 +2,8 @@ package monitor
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // The alert fires if, within ten minutes, three requests were denied and none passed. A request that only found no
@@ -30,7 +29,7 @@ func TestASemaphoreDeniesEverybodyByTheConditionOfTheAlert(t *testing.T) {
 		"a full queue":           {[]string{denied, denied, denied, "too_many_waiters"}, false},
 		"a cancelled request":    {[]string{denied, denied, denied, "cancelled"}, true},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			m := New(Config{LeaseLog: &LeaseLog{}}).Meter().(meter)
 			var d Denials
 			for _, step := range test.steps {

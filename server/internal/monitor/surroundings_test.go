@@ -6,9 +6,8 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Warnings begin 14 days before a certificate expires, or in the last fifth of a short life.
@@ -25,7 +24,7 @@ func TestWarningsOfACertificateBeginLateInItsLifeAndComeOnceADay(t *testing.T) {
 		{life: 5 * time.Hour, watched: 245 * time.Minute, soon: 1},
 		{life: 5 * time.Hour, watched: 305 * time.Minute, soon: 1, expired: 1},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(test.life)}
 			ctx, cancel := context.WithTimeout(t.Context(), test.watched)
 			defer cancel()

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -145,7 +146,7 @@ func TestACallerThatLeftPaysTheUsageOfAPlainReply(t *testing.T) {
 				continue
 			}
 			t.Run(name+"/"+way, func(t *testing.T) {
-				testenv.VirtualTime(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					f := startFleet(t, withTokens(), test.reply.ServeHTTP)
 					p := f.startProxy(func(c *Config) {
 						withModelLimits(c)
@@ -177,7 +178,7 @@ func TestACallerThatLeftPaysTheUsageOfAPlainReply(t *testing.T) {
 func TestACallerThatLeftInTheQueuePaysNothing(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{100, 3 << 20} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			svc := withTokens()
 			svc.Limits.Budgets["requests"] = client.Budget{Rate: "1/24h", Burst: 10}
 			svc.Limits.Budgets["daily"] = client.Budget{Rate: "1/24h", Burst: 10, Counts: "calls"}

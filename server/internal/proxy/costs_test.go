@@ -5,9 +5,9 @@ import (
 	"log/slog"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -27,7 +27,7 @@ func TestAFractionIsScaledByItsFactorOrRoundedUpWithOneWarning(t *testing.T) {
 		"json:usage.cost*100000":  {paid: 3 * 13},
 		"json:usage.cost*1000000": {paid: 3 * 123},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limits: tokenBudget}, answerWithUsage)
 			log := &lineCounter{text: "rounded up"}
 			proxy := f.startProxy(func(c *Config) {
@@ -65,7 +65,7 @@ func TestAPostThatOnlyLabelsAStoredCompletionPaysNoTokens(t *testing.T) {
 		{"/v1/chat/completions/;a", label, 70},
 		{"/v1/responses/resp_1/cancel", "", 70},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limits: tokenBudget}, answerWithUsage)
 			proxy := f.startProxy(func(c *Config) { c.Used = map[string]string{"tokens": "llm"} })
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -59,7 +60,7 @@ func TestTheFallbackAlertIgnoresOneOutageOfUnderAMinute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var series string
-			testenv.VirtualTime(t, func(t *testing.T) { series = test.play(t) })
+			synctest.Test(t, func(t *testing.T) { series = test.play(t) })
 
 			want := "[]"
 			if test.pages {

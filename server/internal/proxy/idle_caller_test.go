@@ -44,7 +44,7 @@ func (w hijackable) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 func TestATunnelEndsWhenTheUpstreamHasClosedAndTheCallerIsSilentForFiveSeconds(t *testing.T) {
 	t.Parallel()
 	for late, want := range map[string]time.Duration{"": 5 * time.Second, "abc": 17 * time.Second} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			fromUpstream, upstream := io.Pipe()
 			var received testio.Buffer
 			header := http.Header{"Connection": {"Upgrade"}, "Upgrade": {"echo"}}
@@ -82,7 +82,7 @@ func TestATunnelEndsWhenTheUpstreamHasClosedAndTheCallerIsSilentForFiveSeconds(t
 // net/http reads the rest of a body before it closes the connection, and a shutdown waits for that.
 func TestAPausedUploadLosesItsConnectionFiveSecondsAfterTheResponse(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, func(w http.ResponseWriter, _ *http.Request) {
 			// The upload must pause first. The connection has no buffer, so it blocks if both of its ends write.
 			time.Sleep(time.Millisecond)

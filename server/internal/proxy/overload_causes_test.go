@@ -7,9 +7,9 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
 
@@ -56,7 +56,7 @@ func TestA429KeepsNoPermitIfItNamesACauseOtherThanLoad(t *testing.T) {
 		`no JSON`: 1,
 	} {
 		t.Run(fields, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				svc := client.Definition{Limit: 4, BackoffMax: "1m"}
 				f := startFleet(t, svc, func(w http.ResponseWriter, r *http.Request) {
 					var body io.Writer = w
@@ -109,7 +109,7 @@ func TestAStreamThatEndsInAnOverloadKeepsItsPermit(t *testing.T) {
 		"no hold, a rate limit":  {events: []string{limited}, noHold: true, backsOff: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				svc := client.Definition{Limit: 4, BackoffMax: "1m"}
 				f := startFleet(t, svc, func(w http.ResponseWriter, r *http.Request) {
 					if got := r.Header.Get("Accept-Encoding"); got != "gzip" {
@@ -148,7 +148,7 @@ func TestASemaphoreWithOnlyARateBacksOffAndKeepsNoPermit(t *testing.T) {
 		"another's limit": {template: client.Definition{Limits: tokenBudget}, also: map[string]int{"svc": 1}, kept: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 4}, answerAsAsked)
 				must(f.operator.PutTemplate(t.Context(), "svc/*", test.template, 0))
 				proxy := f.startProxy(func(c *Config) {
@@ -170,7 +170,7 @@ func TestASemaphoreWithOnlyARateBacksOffAndKeepsNoPermit(t *testing.T) {
 func TestAListOfRatesThatTheProxyNamesKeepsPermitsOnlyWithALimit(t *testing.T) {
 	t.Parallel()
 	for limit, kept := range map[int]int{0: 0, 4: 1} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limit: 4}, answerAsAsked)
 			proxy := f.startProxy(func(c *Config) {
 				c.Semaphore = "listed"
@@ -189,7 +189,7 @@ func TestAListOfRatesThatTheProxyNamesKeepsPermitsOnlyWithALimit(t *testing.T) {
 
 func TestALimitThatTheProxyAddsToARateKeepsPermits(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limits: tokenBudget}, answerAsAsked)
 		proxy := f.startProxy(func(c *Config) { c.Request.Limit = 4 })
 
@@ -202,7 +202,7 @@ func TestALimitThatTheProxyAddsToARateKeepsPermits(t *testing.T) {
 
 func TestARateThatGetsALimitBeginsToKeepPermits(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limits: tokenBudget}, answerAsAsked)
 		proxy := f.startProxy(nil)
 		call(t.Context(), proxy.url+"/429")
@@ -234,7 +234,7 @@ func TestOneKeysQuotaMakesNoOtherKeyBackOff(t *testing.T) {
 		"a common one beside it": {header: key, nameBy: key, quota: "PerDay", also: map[string]int{"svc": 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				svc := client.Definition{Limit: 4, BackoffMax: "1m"}
 				if test.nameBy == "" {
 					svc.ShareBy = test.header
@@ -290,7 +290,7 @@ func TestOnlyAModelsStreamLosesItsCompressionToAHold(t *testing.T) {
 		"POST /rooms/7/messages":                      0,
 	} {
 		t.Run(route, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 4}, overloadedStream)
 				method, path, _ := strings.Cut(route, " ")
 
@@ -324,7 +324,7 @@ func TestAStreamsRefusalBacksOffWhereverItNamesItsDelay(t *testing.T) {
 		"another error": {header: "Retry-After=20", stream: `data: {"type":"error","code":"invalid_prompt"}`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 4, BackoffMax: "1m"}, scripted)
 				proxy := f.startProxy(func(c *Config) { c.OverloadHold = 0 })
 

@@ -191,7 +191,7 @@ func TestOnlyAnOverloadKeepsItsPermit(t *testing.T) {
 		"a passed route":      {path: "/429", change: func(c *Config) { c.Pass = []string{"/429"} }, status: 429},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 4}, answerAsAsked)
 				proxy := f.startProxy(test.change)
 
@@ -221,7 +221,7 @@ func TestTheUpstreamDecidesOnAHoldAlsoAfterTheCallerHasLeft(t *testing.T) {
 		"the upstream times out":           {path: "/hang", finishTimeout: time.Hour, kept: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) { c.FinishTimeout = test.finishTimeout })
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -238,7 +238,7 @@ func TestTheUpstreamDecidesOnAHoldAlsoAfterTheCallerHasLeft(t *testing.T) {
 
 func TestAHoldOutlastsAFailover(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 		followerURL, _ := f.startServer()
 		f.permitdURL += "," + followerURL
@@ -257,7 +257,7 @@ func TestAHoldOutlastsAFailover(t *testing.T) {
 
 func TestHoldsEndEvenlySpreadOverTheDuration(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const calls, quarter = 200, 15 * time.Second
 		f := startFleet(t, client.Definition{Limit: calls}, answerAsAsked)
 		// A kept permit must not take the only place.
@@ -300,7 +300,7 @@ func TestAHoldFollowsTheAbortGraceWhichNothingShortens(t *testing.T) {
 		"the proxy stops":       {hold: endlessHold, stops: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) {
 					c.OverloadHold = test.hold
@@ -342,7 +342,7 @@ func TestAHoldReplacesTheBackoffAndDelaysTheRefund(t *testing.T) {
 		"a dry run":        {change: func(c *Config) { c.DryRun = true }, tokensAtFirst: 900, backsOff: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 2, Limits: tokenBudget}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) {
 					estimate800Tokens(c)
@@ -382,7 +382,7 @@ func TestAHoldEndsWithItsLeaseAndTheRefundStillComes(t *testing.T) {
 		"hold_max":     {holdMax: "1m", within: time.Minute + 30*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				svc := client.Definition{Limit: 1, HoldMax: test.holdMax, Limits: tokenBudget}
 				f := startFleet(t, svc, answerAsAsked)
 				proxy := f.startProxy(estimate800Tokens)
@@ -407,7 +407,7 @@ func TestAHoldEndsWithItsLeaseAndTheRefundStillComes(t *testing.T) {
 
 func TestAProxyThatStopsGivesItsKeptPermitsToItsWaitingRequests(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 		proxy := f.startProxy(nil)
 		call(t.Context(), proxy.url+"/429")
@@ -425,7 +425,7 @@ func TestAProxyThatStopsGivesItsKeptPermitsToItsWaitingRequests(t *testing.T) {
 
 func TestAnOverloadKeepsAPlaceUnderTheLocalLimit(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 9}, answerAsAsked)
 		proxy := f.startProxy(func(c *Config) {
 			c.Client = f.newClient("http://" + testenv.Address(t))
@@ -459,7 +459,7 @@ func (c *lineCounter) Write(line []byte) (int, error) {
 
 func TestKeptPermitsAreLoggedNowAndThen(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 30}, answerAsAsked)
 		log := &lineCounter{text: "kept="}
 		proxy := f.startProxy(func(c *Config) { c.Log = slog.New(slog.NewTextHandler(log, nil)) })
@@ -477,7 +477,7 @@ func TestKeptPermitsAreLoggedNowAndThen(t *testing.T) {
 
 func TestAKeptPermitKeepsNeitherRequestNorResponseInMemory(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 		proxy := f.startProxy(nil)
 		serve := func() (weak.Pointer[http.Request], weak.Pointer[httptest.ResponseRecorder]) {
@@ -555,7 +555,7 @@ func startLoad(t *testing.T, service *limitedService, hold time.Duration, floor 
 func TestTwoProxiesFollowTheCapacityOfTheirUpstream(t *testing.T) {
 	testenv.Slow(t)
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		service := &limitedService{}
 		service.capacity.Store(8)
 		startLoad(t, service, 4*time.Minute, 0)

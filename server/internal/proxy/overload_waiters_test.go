@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -48,7 +49,7 @@ func TestTwoProxiesNeverKeepTheSlotsBelowTheFloor(t *testing.T) {
 		"a lease across the floor": {path: "/503?slow", permits: 3, kept: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 8, BackoffMax: "1m"}, answerAsAsked)
 				withFloor := func(c *Config) {
 					c.OverloadFloor = 2
@@ -67,7 +68,7 @@ func TestTwoProxiesNeverKeepTheSlotsBelowTheFloor(t *testing.T) {
 func TestTheFloorLeavesPlacesUnderTheLocalLimit(t *testing.T) {
 	t.Parallel()
 	for localLimit, kept := range map[int]int{1: 0, 2: 0, 5: 3} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limit: 9}, answerAsAsked)
 			proxy := f.startProxy(func(c *Config) {
 				c.Client = f.newClient("http://" + testenv.Address(t)) // No permitd listens there.
@@ -85,7 +86,7 @@ func TestTheFloorLeavesPlacesUnderTheLocalLimit(t *testing.T) {
 func TestTheCapacityIsAlsoFoundWithAFloor(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		service := &limitedService{refusalTime: 50 * time.Millisecond}
 		service.capacity.Store(8)
 		const hold, floor = 3 * time.Minute, 2
@@ -103,7 +104,7 @@ func TestTheCapacityIsAlsoFoundWithAFloor(t *testing.T) {
 // Both running calls end at the same moment each second, which must not look as if no request ran any more.
 func TestTheQueueOfAProxyThatStopsDoesNotRushTheUpstream(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		service := &limitedService{}
 		service.capacity.Store(2)
 		f := startFleet(t, client.Definition{Limit: 8}, service.serve)
@@ -126,7 +127,7 @@ func TestAStopEndsHoldsWhenNobodyWaitsOrAfterTenSeconds(t *testing.T) {
 		4 * time.Second: 3 * time.Second,
 		time.Hour:       10 * time.Second,
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := startFleet(t, client.Definition{Limit: 2}, answerAsAsked)
 			proxy := f.startProxy(func(c *Config) { c.Request.Wait = wait })
 			call(t.Context(), proxy.url+"/503")
@@ -157,7 +158,7 @@ func TestLocalWaitersAskPermitdAsSoonAsItIsBack(t *testing.T) {
 		"the wait does not begin anew": {paused: true, status: 429, due: time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 8, Paused: test.paused}, answerAsAsked)
 				address := f.permitdURL[len("http://"):]
 				listener, _ := pipeListeners.LoadAndDelete(address) // This makes permitd unreachable.
@@ -178,7 +179,7 @@ func TestLocalWaitersAskPermitdAsSoonAsItIsBack(t *testing.T) {
 
 func TestTheLocalQueueIsServedWhilePermitdOnlySeemsReady(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		// The upstream also plays a permitd that answers nothing but its probe.
 		f := startFleet(t, client.Definition{Limit: 1}, func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/work" {
@@ -204,7 +205,7 @@ func TestTheQueueDoesNotRushThroughTheFloorDuringAShortOutage(t *testing.T) {
 	t.Parallel()
 	for name, localLimit := range map[string]int{"with permitd": 0, "under the local limit": 8} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var calls atomic.Int64
 				var down atomic.Bool
 				f := startFleet(t, client.Definition{Limit: 8}, func(w http.ResponseWriter, _ *http.Request) {
@@ -243,7 +244,7 @@ func TestTheQueueDoesNotRushThroughTheFloorDuringAShortOutage(t *testing.T) {
 // successes in between must not make the proxy mistake the second outage for one broken route.
 func TestTheFloorProtectsTheQueueInASecondOutageToo(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		firstCall := sync.OnceValue(time.Now)
 		f := startFleet(t, client.Definition{Limit: 2}, func(w http.ResponseWriter, _ *http.Request) {
 			if time.Since(firstCall())%(12*time.Second) < 2*time.Second {
@@ -275,7 +276,7 @@ func TestTheFloorServesAllHealthyCallsBesideABrokenRoute(t *testing.T) {
 		"callers that never wait": {brokenPerHealthy: 30, wait: client.NoWait, delayMax: 100 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 2}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) {
 					c.OverloadFloor = 2
@@ -316,7 +317,7 @@ func TestOnlyASuccessWithAPermitEndsThePausesOfTheFloor(t *testing.T) {
 		"a broken connection": {path: "/close", kept: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				f := startFleet(t, client.Definition{Limit: 1}, answerAsAsked)
 				proxy := f.startProxy(func(c *Config) {
 					c.OverloadFloor = 1

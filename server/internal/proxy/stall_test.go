@@ -12,9 +12,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/exchange"
 )
 
@@ -40,7 +40,7 @@ func (c *lossyConn) Write(p []byte) (int, error) {
 }
 
 func TestASilentHTTP2ConnectionIsReplacedAndASlowAnswerIsNotCut(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var http2 http.Protocols
 		http2.SetUnencryptedHTTP2(true)
 		listener, url := listenOnPipe(t)
@@ -102,7 +102,7 @@ func (l deafListener) Accept() (net.Conn, error) {
 // The upstream falls silent a second into a call, so the proxy's ping gets no response.
 func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 	for _, path := range []string{"/before-the-response", "/in-a-stream"} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var http2 http.Protocols
 			http2.SetUnencryptedHTTP2(true)
 			pipe, address := listenOnPipe(t)

@@ -126,7 +126,7 @@ func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t 
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				cancelled := make(chan struct{})
 				proxy := startInBubble(t, stuckUpstream(test.path, cancelled), test.cfg)
 				caller, leave := context.WithTimeout(t.Context(), test.stays)
@@ -160,7 +160,7 @@ func TestATimeoutCancelsTheUpstreamRequestAndFreesItsPermitExactlyWhenItIsDue(t 
 
 func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		closed := make(chan struct{})
 		startInBubble(t, &http.Server{
 			Handler: http.HandlerFunc(scripted),
@@ -183,7 +183,7 @@ func TestIdleConnectionsToTheUpstreamAreClosed(t *testing.T) {
 
 func TestACallersIdleConnectionOutlastsTheTenMinutesOfALoadBalancer(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		proxy := startFleet(t, client.Definition{Limit: 1}, answerAsAsked).startProxy(nil)
 		conn := must(dial(t.Context(), "tcp", must(url.Parse(proxy.url)).Host))
 		began := time.Now()

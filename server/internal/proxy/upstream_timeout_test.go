@@ -9,9 +9,9 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/exchange"
 )
 
@@ -55,7 +55,7 @@ func uploadTo(t *testing.T, service http.HandlerFunc, http2 bool, pause time.Dur
 func TestAnUpstreamThatStopsReadingTimesOut(t *testing.T) {
 	t.Parallel()
 	for _, http2 := range []bool{false, true} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			// After an unread body, net/http sleeps for 500 ms before it closes. Virtual time stops when the test ends.
 			t.Cleanup(func() { time.Sleep(time.Second) })
 			began := time.Now()
@@ -83,7 +83,7 @@ func TestASlowUploadOrResponseBodyDoesNotTimeOut(t *testing.T) {
 			_, _ = io.WriteString(w, "done")
 		}
 		for _, http2 := range []bool{false, true} {
-			testenv.VirtualTime(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				if got := uploadTo(t, service, http2, pauses.caller).Body.String(); got != "done" {
 					t.Errorf("%s, HTTP/2 %t: got the body %q, want done", name, http2, got)
 				}

@@ -5,14 +5,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Of 1,000 writes to a blocked log, the first 16 wait for 100 ms each, and the others are dropped. Once the log is
 // read again, those 16 arrive, and so does a new one.
 func TestABlockedLogCostsBoundedTimeAndMemoryAndRecovers(t *testing.T) {
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log Log
 		var lines atomic.Int32
 		reading := make(chan struct{})

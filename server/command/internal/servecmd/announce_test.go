@@ -7,14 +7,13 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestWhyAServerIsNotReadyIsLoggedOncePerReason(t *testing.T) {
 	t.Parallel()
-	testenv.VirtualTime(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		tries := 0
 		began := time.Now()

@@ -2,9 +2,8 @@ package servecmd
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 func TestCallersWaitForTheFirstImportForAtMostTenSeconds(t *testing.T) {
@@ -16,7 +15,7 @@ func TestCallersWaitForTheFirstImportForAtMostTenSeconds(t *testing.T) {
 		"a quick import": {firstStart: true, importTime: time.Second, want: time.Second},
 		"a slow import":  {firstStart: true, importTime: time.Hour, want: 10 * time.Second},
 	} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var first firstImport
 			if c.firstStart {
 				first.begin()

@@ -7,10 +7,10 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/permitd/permitd/engine/quorum"
-	"github.com/permitd/permitd/engine/testenv"
 )
 
 // Attempts end with random results. A server gives up only if it is refused twice in a row for the same reason, since
@@ -19,7 +19,7 @@ func TestAMoveIsRetriedUntilItSucceedsOrIsRefusedTwiceAlike(t *testing.T) {
 	passing := []error{quorum.ErrTooFewAnswer, quorum.ErrInterrupted}
 	refusals := []error{quorum.ErrBothInService, quorum.ErrNoState, quorum.ErrMoved, quorum.ErrOtherCluster}
 	for seed := range uint64(300) {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			// results ends with the attempt that must be the last.
 			var results []error
