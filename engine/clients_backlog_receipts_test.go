@@ -186,7 +186,7 @@ type answerLog struct {
 }
 
 func addAnswerLog(l *leader) *answerLog {
-	log := &answerLog{connectedServer: connectedServer{serverID: "b", disconnect: func() {}}}
+	log := &answerLog{serverID: "b", disconnect: func() {}}
 	log.send = func(answers []answer) {
 		log.mu.Lock()
 		defer log.mu.Unlock()

@@ -59,7 +59,7 @@ func TestBindsOfOnePolicyRunSideBySide(t *testing.T) {
 // A configuration can hang for seconds before it is refused. A second try would hold the lock for which binds wait.
 func TestAnUploadTriesARefusedConfigurationOnlyOnce(t *testing.T) {
 	t.Parallel()
-	uses := []use{{Use: Use{Semaphore: "db"}, config: "c"}}
+	uses := []use{{Semaphore: "db", config: "c"}}
 	var noRunner *runner // A try would panic.
 
 	err := tryConfigs(noRunner, uses, map[string]error{"c": errors.New("it hung")})

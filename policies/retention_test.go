@@ -26,7 +26,7 @@ func newHistory() *history { return &history{records: map[string]*record{}, uses
 
 // upload stores a version of so many MiB, and returns the versions that the warnings name.
 func (h *history) upload(version string, mib int, activate bool) (warned []string, _ error) {
-	v := Version{Report: Report{SHA256: version, Size: mib << 20}, At: time.Unix(1, 0)}
+	v := Version{SHA256: version, Size: mib << 20, At: time.Unix(1, 0)}
 	plan, err := planUpload(h.records, h.uses, version[:1], v, activate)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (h *history) run(t *testing.T, steps string) (warned []string, err error) {
 		}
 		version, size, _ := strings.Cut(strings.TrimLeft(step, "+@"), ":")
 		if step[0] == '@' {
-			h.uses[version[:1]] = append(h.uses[version[:1]], use{Use: Use{Version: version}})
+			h.uses[version[:1]] = append(h.uses[version[:1]], use{Version: version})
 			continue
 		}
 		mib := 0

@@ -158,7 +158,7 @@ func TestTheEmptyNameCannotBeDeleted(t *testing.T) {
 // A binding pins eight digits, and a later upload begins with the same ones. That upload must not take the pin over.
 func TestDigitsThatTwoVersionsShareNameNeither(t *testing.T) {
 	t.Parallel()
-	r := record{Versions: []Version{{Report: Report{SHA256: "12345678a"}}, {Report: Report{SHA256: "12345678b"}}}}
+	r := record{Versions: []Version{{SHA256: "12345678a"}, {SHA256: "12345678b"}}}
 
 	if sum, err := r.find("12345678"); !errors.Is(err, ErrUnknownVersion) {
 		t.Errorf("got %q and the error %v, want ErrUnknownVersion", sum, err)

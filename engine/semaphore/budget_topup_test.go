@@ -70,12 +70,13 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 					clear(applied)
 				}
 			}
-			sent := invoice{semaphore: pick(random, "db", "api/1"), TopUp: TopUp{
-				Budget: pick(random, "quota", "monthly"),
-				Share:  pick(random, "", "acme"),
-				Amount: pick[int64](random, 5, 7, -5),
-				Key:    pick(random, "", "a", "b"),
-			}}
+			sent := invoice{
+				semaphore: pick(random, "db", "api/1"),
+				Budget:    pick(random, "quota", "monthly"),
+				Share:     pick(random, "", "acme"),
+				Amount:    pick[int64](random, 5, 7, -5),
+				Key:       pick(random, "", "a", "b"),
+			}
 			_, wantRepeated := applied[sent]
 			hasBudget := (sent.semaphore != "db" || dbExists) && (sent.Share == "" || sent.Budget == "quota")
 			before := w.balanceOf(sent.semaphore, sent.TopUp)

@@ -71,10 +71,10 @@ func (g *generator) drawRequest() *modelRequest {
 // repeated.
 func (g *generator) newRequest(tenant string, cost int64) *modelRequest {
 	g.passTime(1)
-	return &modelRequest{Acquire: Acquire{
+	return &modelRequest{
 		ID: g.newID(), Wait: WaitMax, Arrival: g.now, Told: Never, Cost: tokens(cost),
 		Holder: Holder{Principal: tenant, Trusted: tenant != "2"}, Attributes: map[string]string{"tenant": tenant},
-	}}
+	}
 }
 
 func (g *generator) acquire() {

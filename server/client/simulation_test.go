@@ -307,7 +307,7 @@ func (s *simulation) try(servers string) {
 	defer by.Close()
 	s.do(&call{
 		by: by, semaphore: "roomy", way: "acquire",
-		Request: client.Request{Holder: "try", Limit: 100, Wait: client.NoWait, TTL: 5 * time.Second},
+		Holder: "try", Limit: 100, Wait: client.NoWait, TTL: 5 * time.Second,
 	}, latency)
 }
 

@@ -170,7 +170,9 @@ func answerOf(c call, status int, body []byte, err error) (_ answer, ok bool) {
 	d := got.Definition
 	a := answer{
 		status:   status,
-		settings: settings{limit: d.Limit, paused: d.Paused, bound: d.Policy != nil},
+		limit:    d.Limit,
+		paused:   d.Paused,
+		bound:    d.Policy != nil,
 		declared: got.Declared || c.target == template,
 		toppedUp: use.TopUps["tokens"],
 	}

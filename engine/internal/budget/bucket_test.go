@@ -6,7 +6,7 @@ import "testing"
 // complete at 4,000/3 ns, rounded up to 1,334. Then the fastest and the slowest valid rate must not overflow.
 func TestBucketsAreExact(t *testing.T) {
 	t.Parallel()
-	slow := bucket{rule: &rule{Budget: Budget{Amount: 3, Per: 1000, Burst: 10}}}
+	slow := bucket{rule: &rule{Amount: 3, Per: 1000, Burst: 10}}
 	for range 1000 {
 		slow = slow.refilled(slow.At + 1)
 	}
@@ -19,11 +19,11 @@ func TestBucketsAreExact(t *testing.T) {
 	if before, after := slow.refilled(1333).Balance, slow.refilled(1334).Balance; before != 3 || after != 4 {
 		t.Errorf("the balance is %d at 1333 and %d at 1334, want 3 and 4", before, after)
 	}
-	large := bucket{Balance: -AmountMax, rule: &rule{Budget: Budget{Amount: AmountMax, Per: 1e6}}}
+	large := bucket{Balance: -AmountMax, rule: &rule{Amount: AmountMax, Per: 1e6}}
 	if got := large.refilled(PeriodMax).Balance; got != AmountMax {
 		t.Errorf("after a year a large rate has %d", got)
 	}
-	if at := (&bucket{rule: &rule{Budget: Budget{Amount: 1, Per: PeriodMax}}}).availableAt(AmountMax); at != never {
+	if at := (&bucket{rule: &rule{Amount: 1, Per: PeriodMax}}).availableAt(AmountMax); at != never {
 		t.Errorf("a slow rate has it at %v", at)
 	}
 }
@@ -39,7 +39,7 @@ func TestAReportTakesABucketDownToTheLargestDebtAndNoFurther(t *testing.T) {
 		"a debt of 9.6":          {-10, -10, 0},
 		"a debt that is too big": {-11, -11, 400},
 	} {
-		b := bucket{Balance: test.before, Fraction: 400, rule: &rule{Budget: Budget{Amount: 3, Per: 1000, Burst: 10}}}
+		b := bucket{Balance: test.before, Fraction: 400, rule: &rule{Amount: 3, Per: 1000, Burst: 10}}
 
 		b.spend(100, 10)
 

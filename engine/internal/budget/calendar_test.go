@@ -14,7 +14,7 @@ func TestAYearHasEachWindowOnce(t *testing.T) {
 		"Asia/Kathmandu", "Australia/Lord_Howe",
 	} {
 		for window, want := range map[string]int{"hour": 366 * 24, "day": 366, "month": 12} {
-			r, count := rule{Budget: Budget{Window: window}, zone: ZoneOf(name)}, 0
+			r, count := rule{Window: window, zone: ZoneOf(name)}, 0
 			newYear := time.Date(2024, 1, 1, 0, 0, 0, 0, r.zone)
 			for date := newYear.Unix(); time.Unix(date, 0).In(r.zone).Year() == 2024; count++ {
 				_, end := r.window(date)

@@ -156,8 +156,8 @@ func (l *Log) isDuplicate(v *entry) bool {
 // caller must hold mu.
 func (l *Log) trim(audit bool) {
 	count := 0
-	for i := len(l.kept) - 1; i >= 0; i-- {
-		if l.kept[i].audit != audit {
+	for i, kept := range slices.Backward(l.kept) {
+		if kept.audit != audit {
 			continue
 		}
 		count++

@@ -90,9 +90,10 @@ func (s *snapshot) readJournal(dir, bootID string, now time.Duration) error {
 			}
 		case entryCooling:
 			s.cooling = append(s.cooling, lease{
-				attempt: attempt{semaphore: d.string(), id: d.string()},
-				slots:   d.slots(),
-				left:    d.time() - now,
+				semaphore: d.string(),
+				id:        d.string(),
+				slots:     d.slots(),
+				left:      d.time() - now,
 			})
 		case entrySemaphore:
 			_ = d.string() // This is the semaphore.

@@ -86,7 +86,7 @@ func fillCharts(bytesMax int, sample func(tick int) point) (cs charts, heapBytes
 }
 
 func TestTheChartOfAnIdleSemaphoreIsWholeAndTakesAlmostNoMemory(t *testing.T) {
-	cs, heapBytes := fillCharts(1<<20, func(int) point { return point{Measures: Measures{Limit: 1}} })
+	cs, heapBytes := fillCharts(1<<20, func(int) point { return point{Limit: 1} })
 
 	if got := len(cs.samples("s999", SamplesMax)); got != SamplesMax || heapBytes > 250_000 {
 		t.Errorf("got %d samples, and %d bytes for 1,000 charts, want %d and at most 250,000",
@@ -98,7 +98,7 @@ func TestBusyChartsFitIntoTheirMemoryAndTheFirstAreWhole(t *testing.T) {
 	const bytesMax = 2 << 20 // That is the part of a memory limit of 64 MiB.
 	for _, budgets := range []int{0, 1, 3} {
 		cs, heapBytes := fillCharts(bytesMax, func(tick int) point {
-			p := point{Measures: Measures{Grants: int32(tick)}}
+			p := point{Grants: int32(tick)}
 			for _, budget := range []string{"a", "b", "c"}[:budgets] {
 				p.cost = p.cost.plus(budget, 1)
 			}

@@ -25,7 +25,6 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server"
 	"github.com/permitd/permitd/server/client"
-	"github.com/permitd/permitd/server/middleware"
 )
 
 // With Config.OverloadHold, a request that the upstream refuses as overloaded keeps its permit for a random time up to
@@ -100,10 +99,8 @@ type fleetProxy struct {
 // startProxy starts a proxy whose OverloadHold is endlessHold, unless change sets another.
 func (f *fleet) startProxy(change func(*Config)) fleetProxy {
 	cfg := Config{
-		Config: middleware.Config{
-			Client: f.newClient(f.permitdURL), Semaphore: "svc", MaxWaiting: 100, OverloadHold: endlessHold,
-			Log: slog.New(slog.DiscardHandler),
-		},
+		Client: f.newClient(f.permitdURL), Semaphore: "svc", MaxWaiting: 100, OverloadHold: endlessHold,
+		Log:      slog.New(slog.DiscardHandler),
 		Upstream: must(url.Parse(f.upstreamURL)), HeaderTimeout: 30 * time.Second, SendTimeout: time.Hour,
 	}
 	if change != nil {

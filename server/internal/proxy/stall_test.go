@@ -120,8 +120,10 @@ func TestACallThatAPingCutsIsExplainedInTheLog(t *testing.T) {
 			defer func() { _ = busy.Close() }()
 
 			var log strings.Builder
-			cfg := Config{Upstream: must(url.Parse(address))}
-			cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+			cfg := Config{
+				Upstream: must(url.Parse(address)),
+				Log:      slog.New(slog.NewTextHandler(&log, nil)),
+			}
 			transport := newTransport(cfg)
 			transport.Protocols = &http2
 			ctx := exchange.With(t.Context(), &exchange.Exchange{})

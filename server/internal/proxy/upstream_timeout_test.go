@@ -40,8 +40,10 @@ func uploadTo(t *testing.T, service http.HandlerFunc, http2 bool, pause time.Dur
 	go func() { _ = server.Serve(listener) }()
 	defer func() { _ = server.Close() }()
 
-	cfg := Config{Upstream: must(url.Parse(address)), HeaderTimeout: 10 * time.Second}
-	cfg.Log = slog.New(slog.DiscardHandler)
+	cfg := Config{
+		Upstream: must(url.Parse(address)), HeaderTimeout: 10 * time.Second,
+		Log: slog.New(slog.DiscardHandler),
+	}
 	transport := newTransport(cfg)
 	transport.Protocols = &protocols
 	ctx, cancel := context.WithTimeout(exchange.With(t.Context(), &exchange.Exchange{}), time.Hour)
