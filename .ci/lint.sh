@@ -10,7 +10,7 @@ moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#de
 moves+='; /README|permitd/!s#^web/static/#web/console/#'
 go=${GO:-go}
 tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
-golangci_version=2.12.2
+golangci_version=2.16.0
 actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/bin:$venv/node_modules/.bin:$PATH
@@ -73,7 +73,7 @@ lint_modules() {
 lint_python() {
 	select_new '*.py' && check ruff check --no-cache --config .ci/ruff.toml "${files[@]}"
 	select_new '*.py' "${no_tests[@]}" && check mypy --strict --follow-imports=silent --cache-dir="$venv/mypy" "${files[@]}"
-	check mypy --strict --python-version 3.10 --cache-dir="$venv/mypy" deploy/clients/python/permitd # the oldest that the client supports
+	check mypy --strict --cache-dir="$venv/mypy" deploy/clients/python/permitd
 }
 
 lint_javascript() {

@@ -81,7 +81,7 @@ var starters = map[string]struct {
 	"assemblyscript": {
 		map[string]string{"policy.ts": "starter.ts", "permitd.ts": "permitd.ts"},
 		"Node.js and npm",
-		"npm exec --yes --package=assemblyscript@0.28.20 -- asc policy.ts --runtime incremental -O -o policy.wasm",
+		"npm exec --yes --package=assemblyscript@0.28.21 -- asc policy.ts --runtime incremental -O -o policy.wasm",
 	},
 }
 

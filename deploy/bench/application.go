@@ -45,16 +45,16 @@ func (b *bench) librarySource(old bool) string {
 
 // startApplication builds an application with the library in the tree source, and starts it for the server at url.
 func (b *bench) startApplication(a application, source, url string) *driver {
-	callers, runtimes := b.inCheckout("deploy/bench/callers"), b.inCheckout("deploy/clients/.venv/bin")
+	callers, python := b.inCheckout("deploy/bench/callers"), b.inCheckout("deploy/clients/.venv/bin/python")
 	var line []string
 	switch a.language {
 	case "go":
 		line = []string{filepath.Join(b.TempDir(), "callers")}
 		b.command(source, "go", "build", "-buildvcs=false", "-o", line[0], callers+"/main.go")
 	case "python":
-		line = []string{"PYTHONPATH=" + source + "/deploy/clients/python", runtimes + "/python", "-B", callers + "/callers.py"}
+		line = []string{"PYTHONPATH=" + source + "/deploy/clients/python", python, "-B", callers + "/callers.py"}
 	case "js":
-		line = []string{"LIBRARY=" + source + "/web/static/permitd.js", runtimes + "/node", callers + "/callers.mjs"}
+		line = []string{"LIBRARY=" + source + "/web/static/permitd.js", "node", callers + "/callers.mjs"}
 	case "java":
 		line = []string{"java", "-cp", b.compileJavaApplication(source, callers+"/Callers.java"), "Callers"}
 	}

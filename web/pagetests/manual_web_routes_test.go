@@ -16,7 +16,7 @@ func TestEachFrameworkLimitsARouteAsTheManualSays(t *testing.T) {
 	const page, transcript = "../docs/web-routes.md", "../testdata/projects/web-routes.md"
 	const venv = "../../deploy/clients/.venv/bin/"
 	const springLinesMax, fragmentLinesMax = 15, 10
-	testenv.Need(t, "curl", "java", "javac", venv+"python", venv+"node")
+	testenv.Need(t, "curl", "java", "javac", "node", venv+"python")
 	if _, err := os.Stat(venv + "../spring"); err != nil {
 		testenv.Missing(t, "Spring's libraries")
 	}

@@ -50,10 +50,10 @@ func TestAGoProgramOfTheLastReleaseWorks(t *testing.T) {
 }
 
 func TestPythonAndJavaScriptProgramsOfTheLastReleaseWork(t *testing.T) {
-	testenv.Need(t, tools+"python", tools+"node")
+	testenv.Need(t, tools+"python", "node")
 	eachPairing(t, func(t *testing.T, source, url string) {
 		run(t, 0, tools+"python", "-B", programs+"client_test.py", url, source+"/deploy/clients/python")
-		run(t, 0, tools+"node", programs+"client.test.mjs", url, source+"/web/static/permitd.js")
+		run(t, 0, "node", programs+"client.test.mjs", url, source+"/web/static/permitd.js")
 	})
 }
 

@@ -37,7 +37,7 @@ func refusesFinally(t *testing.T, url string, program ...string) {
 
 func TestTheLastReleasesClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
 	t.Parallel()
-	testenv.Need(t, tools+"python", tools+"node")
+	testenv.Need(t, tools+"python", "node")
 	const python = "import sys; sys.path.insert(0, sys.argv[2]); import permitd; " +
 		"permitd.Client(sys.argv[1]).acquire('closed')"
 	const node = `const {Permitd} = await import(process.argv[2]); await new Permitd(process.argv[1]).acquire("closed")`
@@ -48,6 +48,6 @@ func TestTheLastReleasesClientsGiveUpWhenTheirWaiterIsRevoked(t *testing.T) {
 	refusesFinally(t, url, program, "run", "--url", url, "closed", "--", "true")
 	refusesFinally(t, url, program, "acquire", "--url", url, "closed", "--wait=5m")
 	refusesFinally(t, url, tools+"python", "-B", "-c", python, url, filepath.Join(source, "deploy/clients/python"))
-	refusesFinally(t, url, tools+"node", "--input-type=module", "-e", node, url,
+	refusesFinally(t, url, "node", "--input-type=module", "-e", node, url,
 		filepath.Join(source, "web/static/permitd.js"))
 }

@@ -50,7 +50,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// tools is where `make tools` installs the interpreters and the frameworks.
+// tools is where `make tools` installs Python and its frameworks.
 const tools = "../../clients/.venv/bin/"
 
 // framework is a way to serve an application.
@@ -77,8 +77,8 @@ var frameworks = []framework{
 	{name: "Flask", command: gunicorn + "flask_app:app"},
 	{name: "Django with WSGI", command: gunicorn + "django_app:wsgi"},
 	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
-	{name: "Express", command: tools + "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true},
-	{name: "Fastify", command: tools + "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
+	{name: "Express", command: "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true},
+	{name: "Fastify", command: "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
 }
 
 // permitdProgram is the test binary, which stands in for this tree's permitd.

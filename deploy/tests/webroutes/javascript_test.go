@@ -10,7 +10,7 @@ import (
 
 func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
 	t.Parallel()
-	testenv.Need(t, tools+"node")
+	testenv.Need(t, "node")
 	for _, file := range []string{"limiter.test.mjs", "exchange.test.mjs"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
@@ -18,7 +18,7 @@ func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
 			server.Start(permitdProgram, "serve", "--data", ":memory:")
 			server.AwaitReady()
 
-			cmd := testenv.Command(tools+"node", "--test-reporter=spec", "testdata/"+file)
+			cmd := testenv.Command("node", "--test-reporter=spec", "testdata/"+file)
 			cmd.Env = append(os.Environ(), "PERMITD_URL="+server.URL, "DEAD_URL=http://"+testenv.Address(t))
 			if output, err := cmd.CombinedOutput(); err != nil {
 				t.Errorf("%v: %v\n%s", cmd, err, output)

@@ -4,15 +4,15 @@
   <groupId>example</groupId><artifactId>spring</artifactId><version>1</version>
   <dependencies>
     <dependency>
-      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-web</artifactId><version>3.5.6</version>
+      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-webmvc</artifactId><version>4.2.1</version>
     </dependency>
     <dependency>
-      <groupId>com.google.code.gson</groupId><artifactId>gson</artifactId><version>2.13.2</version>
+      <groupId>com.google.code.gson</groupId><artifactId>gson</artifactId><version>2.15.0</version>
     </dependency>
   </dependencies>
   <build>
     <plugins>
-      <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.8.1</version></plugin>
+      <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.11.0</version></plugin>
     </plugins>
   </build>
 </project>
