@@ -10,7 +10,7 @@ moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#de
 moves+='; /README|permitd/!s#^web/static/#web/console/#'
 go=${GO:-go}
 tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
-golangci_version=2.16.0
+golangci_lint=("$go" run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0)
 actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/bin:$venv/node_modules/.bin:$PATH
@@ -36,22 +36,9 @@ select_new() {
 	[ ${#files[@]} -gt 0 ]
 }
 
-# golangci_lint runs conda-forge's build if micromamba can fetch it, because compiling the same version takes minutes.
-golangci_lint() {
-	local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/permitd/golangci-lint-$golangci_version
-	if [ ! -x "$prefix/bin/golangci-lint" ] && command -v micromamba >/dev/null; then
-		micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "golangci-lint=$golangci_version" >/dev/null
-	fi
-	if [ -x "$prefix/bin/golangci-lint" ]; then
-		"$prefix/bin/golangci-lint" "$@"
-	else
-		"$go" run "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$golangci_version" "$@"
-	fi
-}
-
 lint_go() {
 	check "$go" fix -tags "$tags" -stringsbuilder=false -diff ./...
-	check golangci_lint run --build-tags "$tags" ./...
+	check "${golangci_lint[@]}" run --build-tags "$tags" ./...
 }
 
 # lint_staticcheck is for make release-check. It runs a newer staticcheck than golangci-lint has.
