@@ -442,7 +442,6 @@ const cases = {
   async testMockedTimeStopsNoTimeoutAndEndsNoLease() {
     const lease = await permits.acquire("gpu", {limit: 1})
     const {now} = performance
-    process.removeAllListeners("warning") // Node 22 calls its mock timers experimental.
     mock.timers.enable()
     mock.method(performance, "now", () => now.call(performance) + 3600_000)
     await assert.rejects(permits.acquire("gpu", {wait: 1000, timeout: 1000}), {kind: "no_permit"})

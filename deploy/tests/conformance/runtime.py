@@ -41,7 +41,7 @@ URL, TOKEN, SERVER = os.environ["URL"].replace("127.0.0.1", "localhost"), os.env
 check = TestCase()
 permits, async_permits = permitd.Client(URL, token=TOKEN), permitd.AsyncClient(URL, token=TOKEN)
 logging.getLogger("permitd").addHandler(logging.NullHandler())
-# Some cases fork beside the library's thread on purpose, of which Python warns from 3.12 on.
+# Some cases fork beside the library's thread on purpose, of which Python warns.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 faulthandler.register(signal.SIGQUIT)  # runtime_test.go sends it to a case that hangs
 

@@ -23,14 +23,10 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from ._blocks import current_owner
 from ._lease import AsyncLease, Lease
-
-P = ParamSpec("P")
-T = TypeVar("T")
-L = TypeVar("L")
 
 # _last_lookup.cell is a weak reference to the cell that this thread has made last, until __enter__ claims it.
 _last_lookup = threading.local()
@@ -64,8 +60,8 @@ class _CellMethod:
 
     def __get__(self, holding: object, _class: type | None = None) -> Callable[..., Any]:
         is_exit = self._method.__name__ in ("__exit__", "__aexit__")
-        # From Python 3.15 on, ExitStack looks on the instance, through inspect. That must count as on the class, or
-        # a direct call of __enter__ would claim the cell of an earlier push, and the two blocks would swap leases.
+        # ExitStack looks on the instance, through inspect. That must count as on the class, or a direct
+        # call of __enter__ would claim the cell of an earlier push, and the two blocks would swap leases.
         looked_up_on = None if sys._getframe(1).f_globals is vars(inspect) else holding
         method = self._exit_with_new_cell(looked_up_on) if is_exit else self._enter_with_last_cell(looked_up_on)
         # As with any method, only a lookup on an instance binds self.
@@ -84,12 +80,12 @@ class _CellMethod:
         return enter
 
 
-def _with_cell(method: T) -> T:
+def _with_cell[T](method: T) -> T:
     """Makes a method a _CellMethod, and keeps its signature for type checkers."""
     return cast(T, _CellMethod(cast(Callable[..., Any], method)))
 
 
-class _Leases(Generic[L]):
+class _Leases[L]:
     """Keeps the lease of each open block of one holding."""
 
     def __init__(self) -> None:
@@ -131,7 +127,7 @@ def _check_decorated(function: Callable[..., object], is_async: bool) -> None:
         raise TypeError("use AsyncClient.holding for an async def, and Client.holding for a plain function")
 
 
-def _finished(result: T) -> T:
+def _finished[T](result: T) -> T:
     """Returns the result of a decorated function, or raises TypeError if its code would only run after the release.
     Another decorator, such as contextmanager, can hide a generator or an async def from _check_decorated."""
     # Unlike isinstance, type does not evaluate a lazy object such as Django's.
@@ -161,7 +157,7 @@ class Holding:
         self._acquire = acquire
         self._leases: _Leases[Lease] = _Leases()
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         """Decorates a function. Raises TypeError for a generator or an async def, or at the call if it is wrapped."""
         _check_decorated(function, is_async=False)
 
@@ -208,7 +204,7 @@ class AsyncHolding:
         result = self._acquire()
         return cast(AsyncLease, result) if isinstance(result, AbstractAsyncContextManager) else await result
 
-    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__[**P, T](self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorates an async def. Raises TypeError for other functions."""
         _check_decorated(function, is_async=True)
 

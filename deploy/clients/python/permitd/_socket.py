@@ -46,8 +46,8 @@ class Socket:
     def __init__(
         self,
         dial: Callable[[], Awaitable[ClientConnection]],
-        on_message: Callable[["Socket", dict[str, Any]], None],
-        on_end: Callable[["Socket", Exception], None],
+        on_message: Callable[[Socket, dict[str, Any]], None],
+        on_end: Callable[[Socket, Exception], None],
     ) -> None:
         self.features: list[str] = []  # of the server
         self.planned = False  # the server ends the connection on purpose
