@@ -194,7 +194,7 @@ func TestAStateThatLacksAnEntryKeepsNoBudget(t *testing.T) {
 	})
 }
 
-// A leader of the last release deletes its name as it stops, and leaves any record of an earlier stop alone. A stop
+// A leader of release 0.22 deleted its name as it stopped, and left any record of an earlier stop alone. A stop
 // on nodes that had an append-only file records no counts of saves, so nobody has replaced their snapshots.
 func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
 	for name, stop := range map[string]string{

@@ -45,7 +45,8 @@ func announcing(features []string, heard func(text []byte)) http.HandlerFunc {
 // Acquire may wait for a day, so it would hang if the client retried.
 func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 	t.Parallel()
-	required := strings.Fields("revoke budgets consume calls exclusive_key nested_in release_call unfinished stay rate")
+	required := strings.Fields("revoke budgets consume calls exclusive_key nested_in release_call unfinished stay " +
+		"rate rate_list peek refill per_user deliberate")
 	for i, missing := range required {
 		t.Run(missing, func(t *testing.T) {
 			t.Parallel()
@@ -58,8 +59,8 @@ func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 			_, acquireErr := c.Acquire(ctx, "db", request)
 			_, consumeErr := c.Consume(ctx, "db", request)
 
-			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.22 or later")
-			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.22 or later")
+			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.23 or later")
+			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.23 or later")
 		})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
@@ -184,31 +183,6 @@ func backOffAtAPlainLimit(t *testing.T, a *actor) {
 	if e := a.acquire("anna", "api", client.Request{Limit: 5}).expect("waiting"); e.Cause != "backoff" {
 		t.Errorf("got %+v, want a wait with the cause backoff", e)
 	}
-}
-
-// A server refuses a field that it does not know, and the backoff would then be lost.
-func backOffAtAnOlderServer(t *testing.T, a *actor) {
-	a.connect("anna", scriptedServer(t, func(p *peer) {
-		p.hasLeader = true
-		p.welcome()
-		p.serve(func(m message) {
-			if m["type"] != "release" {
-				p.grant(m, time.Hour)
-				return
-			}
-			if m["backoff"] == nil || m["deliberate"] != nil {
-				t.Errorf("the server got %v, want a backoff without deliberate", m)
-			}
-			p.send(message{"type": "released", "ref": m["ref"]})
-		})
-	}), "")
-	k := a.acquire("anna", "gpu", client.Request{})
-	k.expect("granted")
-
-	a.order(order{Do: "settle", As: k.as, Backoff: "60000ms"})
-	a.order(order{Do: "release", As: k.as})
-
-	k.expect("released")
 }
 
 func nameRate(t *testing.T, a *actor) {

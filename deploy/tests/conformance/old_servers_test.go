@@ -32,7 +32,7 @@ func oldServer(t *testing.T, features func() []string) (url string) {
 }
 
 func (k *ask) failsAtOldServer() {
-	const want = "the server is too old for this library: it needs permitd 0.22 or later"
+	const want = "the server is too old for this library: it needs permitd 0.23 or later"
 	k.actor.t.Helper()
 	if e := k.failsAs("upgrade_required"); e.Unavailable || !strings.Contains(e.Detail, want) {
 		k.actor.t.Errorf("got %+v, want no outage, and the text %q", e, want)
@@ -101,30 +101,4 @@ func passOldServerInParallelDial(t *testing.T, a *actor) {
 
 	testenv.Receive(t, "the client attaches its lease at the slow server", attached)
 	lease.release()
-}
-
-// This server has only the required features. It must not see these requests at all, and the client stays usable.
-func refuseMissingFeature(t *testing.T, a *actor) {
-	a.connect("anna", scriptedServer(t, func(p *peer) {
-		p.hasLeader = true
-		p.send(message{"type": "welcome", "features": requiredFeatures})
-		p.serve(func(m message) {
-			if m["type"] == "consume" && m["semaphore"] != "plain" {
-				t.Errorf("the server got %v, want only the plain consume", m)
-			}
-			p.refuse(m, 423, "no_permit")
-		})
-	}), "")
-	for feature, r := range map[string]request{
-		"peek":      {Rate: "1/h", Peek: true},
-		"refill":    {Rate: "1/h", Refill: true},
-		"rate_list": {Rate: "1/s;1/h"},
-	} {
-		want := "the server is too old for this request: it lacks the feature " + feature
-		e := a.ask(order{Do: "consume", Client: "anna", Semaphore: "sms", Request: r}).failsAs("upgrade_required")
-		if e.Unavailable || !strings.Contains(e.Detail, want) {
-			t.Errorf("got %+v, want no outage, and the text %q", e, want)
-		}
-		a.ask(order{Do: "consume", Client: "anna", Semaphore: "plain", Request: request{Rate: "1/h"}}).failsAs("no_permit")
-	}
 }

@@ -28,7 +28,7 @@ def refill_operators_rate(servers: Servers, semaphore: str, timeout: float) -> N
     rates = _rates_of_requests(found["definition"])
     is_operators = found["declared"] or "template" in found["status"]
     if found["status"].get("named", {}).get("rate") or (rates and not is_operators):
-        raise Problem("limit_mismatch", "another caller's rate is in force, or the server is too old", 409)
+        raise Problem("limit_mismatch", "another caller's rate is in force", 409)
     for name in rates:
         _call(servers, f"{path}/refill", {"budget": name}, deadline)
 

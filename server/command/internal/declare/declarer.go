@@ -47,14 +47,11 @@ type Declarer struct {
 	// last is the file of the last import that has succeeded, and versions has the version of each of its entries.
 	last     *File
 	versions map[string]string
-	// unsaved has the records that a leader without DeclareReport could not store. A later leader gets them.
-	unsaved map[string]string
 }
 
 // NewDeclarer returns a Declarer that imports with the settings of im.
 func NewDeclarer(im Importer, c *client.Client, reporter Reporter) *Declarer {
-	state := api.DeclareReport{Server: rand.Text()}
-	return &Declarer{importer: im, client: c, reporter: reporter, state: state, unsaved: map[string]string{}}
+	return &Declarer{importer: im, client: c, reporter: reporter, state: api.DeclareReport{Server: rand.Text()}}
 }
 
 // Heartbeat tells the leader that this server is running. Call it every api.DeclareReportInterval. It reports whether
@@ -130,23 +127,12 @@ func (d *Declarer) report(ctx context.Context, add func(*api.DeclareReport)) (ap
 	return d.reporter(ctx, report)
 }
 
-// awaitTurn waits until no other server imports. The answer has the cluster's records, and the unsaved ones.
+// awaitTurn waits until no other server imports. The answer has the cluster's records.
 func (d *Declarer) awaitTurn(ctx context.Context) (api.DeclareAnswer, error) {
 	for {
 		answer, err := d.report(ctx, func(r *api.DeclareReport) { r.Importing, r.ReadRecords = true, true })
-		switch {
-		case isOlderLeader(err):
-			return api.DeclareAnswer{Records: maps.Clone(d.unsaved)}, nil
-		case err != nil:
+		if err != nil || answer.HasTurn {
 			return answer, err
-		case answer.HasTurn:
-			maps.DeleteFunc(d.unsaved, func(key, _ string) bool { return answer.Records[key] != "" })
-			missing := maps.Clone(d.unsaved)
-			if answer.Records == nil {
-				answer.Records = map[string]string{}
-			}
-			maps.Copy(answer.Records, missing)
-			return answer, d.save(ctx, missing)
 		}
 		time.Sleep(turnPoll) // Once ctx has ended, the next report fails.
 	}
@@ -157,7 +143,7 @@ func (d *Declarer) endTurn(ctx context.Context) {
 	_, _ = d.report(ctx, func(r *api.DeclareReport) { r.Importing = false })
 }
 
-// save stores records in the cluster, or in d.unsaved if the leader cannot.
+// save stores records in the cluster.
 func (d *Declarer) save(ctx context.Context, records map[string]string) error {
 	batch := map[string]string{}
 	size := 0
@@ -169,21 +155,13 @@ func (d *Declarer) save(ctx context.Context, records map[string]string) error {
 		if left > 0 && size < recordBytesAtOnce {
 			continue
 		}
-		switch _, err := d.report(ctx, func(r *api.DeclareReport) { r.Records = batch }); {
-		case isOlderLeader(err):
-			maps.Copy(d.unsaved, batch)
-		case err != nil:
+		if _, err := d.report(ctx, func(r *api.DeclareReport) { r.Records = batch }); err != nil {
 			return err
-		default:
-			maps.DeleteFunc(d.unsaved, func(key, _ string) bool { return batch[key] != "" })
 		}
 		batch, size = map[string]string{}, 0
 	}
 	return nil
 }
-
-// isOlderLeader reports whether err comes from a leader that has no route for reports.
-func isOlderLeader(err error) bool { return problemOf(err).Status == http.StatusMethodNotAllowed }
 
 // versions returns the version of each policy, semaphore and template, by recordKey.
 func (f *File) versions() (map[string]string, error) {

@@ -2,7 +2,6 @@ package io.github.permitd;
 
 import java.time.Duration;
 import java.util.HashMap;
-import java.util.List;
 import java.util.Map;
 
 /**
@@ -28,8 +27,8 @@ final class Settlement {
         return usedByBudget.isEmpty() && backoff.isEmpty();
     }
 
-    /** Adds the costs and the backoff to the message that releases the lease. features is what the server supports. */
-    void addTo(Map<String, Object> release, List<String> features) {
+    /** Adds the costs and the backoff to the message that releases the lease. */
+    void addTo(Map<String, Object> release) {
         if (!usedByBudget.isEmpty()) {
             release.put("used", usedByBudget);
         }
@@ -37,9 +36,7 @@ final class Settlement {
             release.put("backoff", backoff);
             // "deliberate" says that the program itself asks for the backoff. Without that field, only a semaphore with
             // a budget or with backoff_max backs off.
-            if (features.contains("deliberate")) {
-                release.put("deliberate", true);
-            }
+            release.put("deliberate", true);
         }
     }
 
