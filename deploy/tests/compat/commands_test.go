@@ -191,6 +191,21 @@ var commandScripts = map[string][]commandStep{
 		{"run api --limit 2 --rate 5/300d,burst=1 -- echo granted", "granted", 0},
 		{"acquire api --limit 2 --rate 5/300d,burst=1 --wait 0", "requests", 75},
 	},
+	"lists of rates, peeks and refills": {
+		{"consume sms --rate 100/300d --rate 1/366d --peek", "", 0},
+		{"consume sms --rate 100/300d --rate 1/366d", "", 0},
+		{"consume sms --rate 100/300d;1/366d", "too little left", 75},
+		{"consume sms --rate 100/300d;1/366d --refill", "", 0},
+		{"consume sms --rate 100/300d;1/366d", "", 0},
+	},
+	"what requests add to a definition": {
+		{"consume db --rate 1/300d", "", 0},
+		{"consume db --rate 1/300d", "requests", 75},
+		{"get db", "1/300d", 0},
+		{"template put lock/* --rate 100/300d", "lock/*", 0},
+		{"acquire lock/a --limit 1 --ttl 1h", "", 0},
+		{"run lock/a --limit 1 --wait 0 -- true", "in use", 75},
+	},
 	"undeclare": {
 		{"get db", "defined_by", 0},
 		{"undeclare db", "", 0},

@@ -18,8 +18,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// fixture is a store that populate filled at the first release of a storage format, and what that release answered.
-// A fixture never changes.
+// fixture is a store that populate filled at a release, and what that release answered. A fixture never changes.
 type fixture struct {
 	Answers answers
 	Content map[string]value // by file name, or by "NODE KEY"
@@ -33,18 +32,23 @@ type value struct {
 	Sorted []redis.Z         `json:",omitempty"`
 }
 
+// The first release of each storage format has a fixture. So has 0.22, for the optional fields of format 6.
+//
 // This test also runs in a source archive, so it may use neither git nor a released program.
 func TestStoredFixturesOpenWhole(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	for format := 1; format <= 6; format++ {
-		t.Run(fmt.Sprint("format ", format), func(t *testing.T) { openFixtures(t, format) })
+		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
+			openFixtures(t, fmt.Sprint("format", format), format, func(*server) {})
+		})
 	}
+	t.Run("release 0.22", func(t *testing.T) { openFixtures(t, "release0.22", 6, verifyOptionalFieldsOfFixture) })
 }
 
-func openFixtures(t *testing.T, format int) {
+func openFixtures(t *testing.T, name string, format int, verifyMore func(*server)) {
 	eachStore(t, func(t *testing.T, kind string) {
-		f := readFixture(t, fmt.Sprintf("testdata/stores/format%d-%s.json.gz", format, kind))
+		f := readFixture(t, fmt.Sprintf("testdata/stores/%s-%s.json.gz", name, kind))
 		data := newStore(t, kind)
 		data.restore(t, f.Content)
 		s := start(t, current, data.flags(oldServersStopped, "--durable-nodes")...)
@@ -55,6 +59,7 @@ func openFixtures(t *testing.T, format int) {
 		}
 		s.expect(200, "GET /v1/upgrade", "").has(t, "format=6")
 		verify(s, format, f.Answers)
+		verifyMore(s)
 		if kind == "file" {
 			t.Run("a first start accepts its definitions", func(t *testing.T) { declareExport(t, s) })
 		}

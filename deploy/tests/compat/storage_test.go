@@ -235,9 +235,22 @@ func populateOptionalFields(s *server, a answers) {
 	populateList(s, a)
 	populateNamedRate(s, a)
 	populateUndeclared(s, a)
+	populateRateList(s, a)
+	populateAdditions(s, a)
+	populatePerUser(s, a)
+	populatePlainBackoff(s, a)
 }
 
 func verifyOptionalFields(s *server) {
+	verifyOptionalFieldsOfFixture(s)
+	verifyRateList(s)
+	verifyAdditions(s)
+	verifyPerUser(s)
+	verifyPlainBackoff(s)
+}
+
+// verifyOptionalFieldsOfFixture checks the optional fields that the fixture of release 0.22 has too.
+func verifyOptionalFieldsOfFixture(s *server) {
 	verifyTopUps(s)
 	verifyKeyAndFreeze(s)
 	verifyList(s)
@@ -316,6 +329,68 @@ func verifyUndeclared(s *server) {
 	const name = semaphores + "undeclared"
 	s.expect(200, "GET "+name, "").has(s.t, "declared=false", "definition.limit=1")
 	s.expect(423, "POST "+name+"/acquire", "limit=2&wait=0").has(s.t, "limit=1", "in_use=1")
+}
+
+const rateList = "100/300d;3/366d"
+
+// populateRateList stores a list of rates that a request has named. Only its longer rate is nearly spent.
+func populateRateList(s *server, a answers) {
+	a["list of rates"] = s.expect(200, "POST "+semaphores+"rate-list/consume",
+		`{"rate":"`+rateList+`","cost":{"requests":2}}`)
+}
+
+func verifyRateList(s *server) {
+	const consume = "POST " + semaphores + "rate-list/consume"
+	s.expect(200, consume, `{"rate":"`+rateList+`"}`)
+	s.expect(429, consume, `{"rate":"`+rateList+`"}`)
+}
+
+// populateAdditions stores a limit and a rate that requests have added to definitions which lack them. The first holder
+// of added-limit names no limit, so its permit does not count against the added one.
+func populateAdditions(s *server, a answers) {
+	s.expect(201, "PUT "+semaphores+"added-limit", `{"budgets":{"tokens":{"rate":"100/8760h"}}}`)
+	s.expect(200, "POST "+semaphores+"added-limit/acquire", "ttl=0")
+	a["added limit"] = s.expect(200, "POST "+semaphores+"added-limit/acquire", "ttl=0&limit=2")
+	s.expect(201, "PUT "+semaphores+"added-rate", "limit=5")
+	a["added rate"] = s.expect(200, "POST "+semaphores+"added-rate/consume", "rate=3/366d&cost.requests=2")
+}
+
+func verifyAdditions(s *server) {
+	s.expect(200, "GET "+semaphores+"added-limit", "").has(s.t, "declared=true", "status.named.limit=2")
+	s.expect(200, "POST "+semaphores+"added-limit/acquire", "limit=2&wait=0")
+	s.expect(423, "POST "+semaphores+"added-limit/acquire", "limit=2&wait=0")
+	s.expect(200, "GET "+semaphores+"added-rate", "").has(s.t, "declared=true", "status.named.rate=3/366d")
+	s.expect(200, "POST "+semaphores+"added-rate/consume", "rate=3/366d").has(s.t, "budgets.requests.remaining=0")
+}
+
+// populatePerUser stores a name that ends in a user's ID, with a lease that survives the connection.
+func populatePerUser(s *server, a answers) {
+	a["per user"] = s.dial().exchange(
+		`{"type":"acquire","ref":"1","semaphore":"search/anna","limit":1,"ttl":"1h","per_user":true}`, "granted")
+}
+
+// verifyPerUser checks that the user's ID still stays out of the metrics.
+func verifyPerUser(s *server) {
+	s.expect(200, "GET "+semaphores+"search%2Fanna", "").has(s.t, "definition.limit=1", "status.in_use=1")
+	if _, metrics := s.request("GET /metrics", ""); strings.Contains(metrics, "search/anna") {
+		s.t.Error("the metrics have the label search/anna, want no user's ID")
+	}
+}
+
+// populatePlainBackoff stores the backoff of a semaphore without a budget, and a semaphore that takes no backoff.
+func populatePlainBackoff(s *server, a answers) {
+	for name, backoffMax := range map[string]string{"backed-off": "24h", "no-backoff": "0s"} {
+		a[name] = s.expect(201, "PUT "+semaphores+name, `{"limit":1,"backoff_max":"`+backoffMax+`"}`)
+	}
+	held := s.expect(200, "POST "+semaphores+"backed-off/acquire", "")
+	s.expect(200, "POST /v1/release", "backoff=24h&lease="+held.text("lease"))
+}
+
+func verifyPlainBackoff(s *server) {
+	s.expect(423, "POST "+semaphores+"backed-off/acquire", "wait=0").has(s.t, "cause=backoff")
+	held := s.expect(200, "POST "+semaphores+"no-backoff/acquire", "")
+	s.expect(200, "POST /v1/release", "backoff=24h&lease="+held.text("lease"))
+	s.expect(200, "POST "+semaphores+"no-backoff/acquire", "wait=0")
 }
 
 // verify checks that a server has all that populate stored in a format, and that the holders can go on.

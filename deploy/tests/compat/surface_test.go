@@ -63,6 +63,7 @@ func tour(s *server) answers {
 	v.useLeasesAndPolicies()
 	v.useBudgetsAndTrials()
 	v.useOperatorsCalls()
+	v.useWhatRequestsName()
 	v.listMetricsAndRoutes()
 	return v.seen
 }
@@ -189,6 +190,22 @@ func (v *visitor) useOperatorsCalls() {
 
 	populateUndeclared(v.server, v.seen)
 	v.rest(200, "GET "+semaphores+"undeclared", "")
+}
+
+func (v *visitor) useWhatRequestsName() {
+	populateRateList(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"rate-list", "")
+	const consume = `{"type":"consume","semaphore":"rate-list","rate":"` + rateList + `",`
+	v.message(consume+`"ref":"peek","peek":true}`, "consumed")
+	v.message(consume+`"ref":"refill","refill":true}`, "consumed")
+
+	populateAdditions(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"added-limit", "")
+	v.rest(200, "GET "+semaphores+"added-rate", "")
+
+	populatePerUser(v.server, v.seen)
+	populatePlainBackoff(v.server, v.seen)
+	v.rest(423, "POST "+semaphores+"backed-off/acquire", "wait=0")
 }
 
 func (v *visitor) listMetricsAndRoutes() {

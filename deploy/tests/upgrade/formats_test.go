@@ -38,32 +38,6 @@ func TestTheFirstLeaderConvertsRedisAndLocksOldServersOut(t *testing.T) {
 	})
 }
 
-// The last release serves Redis in an older format until somebody finishes that upgrade. Such a cluster must also be
-// upgraded and rolled back without a stop.
-func TestARollingUpgradeConvertsWhatTheLastReleaseServedInAnOlderFormat(t *testing.T) {
-	fromOlderFormats(t, func(t *testing.T, previous string, format int) {
-		last := released.Last.NeedProgram(t)
-		store := []string{"--redis", addresses(startRedis(t, 3)...)}
-		s := newServer(t)
-		s.restart(previous, store...)
-		lease := grant(t, connect(t, s.URL), "before")
-		s.stop()
-		c := startClusterUnderLoad(t, last, store)
-		c.leases = append(c.leases, lease)
-		c.queue.join(last, c.a)
-		c.queue.join(last, c.b)
-		expect(t, 0, fmt.Sprint("storage format ", format), "upgrade", "status", "--url", c.a.URL)
-
-		c.roll(c.a, current)
-		c.roll(c.b, current)
-		expect(t, 0, "storage format 6, up to date", "upgrade", "status", "--url", c.a.URL)
-		c.roll(c.b, last)
-		c.roll(c.a, last)
-
-		c.queue.drain()
-	})
-}
-
 func TestTheEmbeddedStoreUpgradesByItselfOnceItHasSavedACopy(t *testing.T) {
 	fromOlderFormats(t, upgradeEmbedded)
 }

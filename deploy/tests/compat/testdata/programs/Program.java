@@ -10,6 +10,8 @@ class Program {
     try (Permitd permits = Permitd.builder().url(args[0]).build()) {
       waitAndResize(permits);
       payBudgets(permits);
+      peekAndRefill(permits);
+      runAgainAndBackOff(permits);
       releaseInParts(permits);
       endByLeaseTime(permits);
     }
@@ -36,6 +38,29 @@ class Program {
     try (Lease lease = api.acquire(request)) {
       assert lease.cost().get("tokens") == 20;
     }
+  }
+
+  /** The longer rate allows one call, so a consume fails if the peek is charged, or if the refill does nothing. */
+  static void peekAndRefill(Permitd permits) throws Exception {
+    RemoteSemaphore listed = permits.semaphore("listed-java");
+    Request request = Request.permits(1).rate("100/300d;1/366d");
+    listed.consume(request.peek());
+    listed.consume(request);
+    listed.consume(request.refill());
+    listed.consume(request);
+  }
+
+  static void runAgainAndBackOff(Permitd permits) throws Exception {
+    RemoteSemaphore job = permits.semaphore("again-java");
+    Request request = Request.permits(1).limit(1).key("again").takeOver();
+    Lease first = job.acquire(request);
+    first.markUnfinished();
+    first.close();
+    try (Lease second = job.acquire(request)) {
+      assert second.fence() > first.fence();
+      second.backoff(Duration.ofMinutes(1));
+    }
+    assert job.tryAcquire().isEmpty() : "granted during a backoff";
   }
 
   static void releaseInParts(Permitd permits) throws Exception {

@@ -5,6 +5,7 @@ import process from "node:process"
 
 const [url, file] = process.argv.slice(2)
 const {Permitd} = await import(file)
+const {Limiter} = await import(file.replace(/permitd\.js$/, "limiter.js"))
 const client = new Permitd(url)
 
 const first = await client.acquire("js", {limit: 2, permits: 2})
@@ -25,6 +26,28 @@ await assert.rejects(client.consume("metered-js", {cost: {tokens: 80}}), {kind: 
 const lease = await client.acquire("metered-js", {cost: {tokens: 20}, timeout: 60_000, releaseOnDisconnect: true})
 await lease.release()
 assert.equal((await client.consume("sms-js", {rate: "5/300d"})).budgets.requests.remaining, 4)
+
+const rate = "100/300d;1/366d"
+await client.consume("listed-js", {rate, peek: true})
+await client.consume("listed-js", {rate, peek: false})
+await assert.rejects(client.consume("listed-js", {rate}), {kind: "no_permit"})
+await client.consume("listed-js", {rate, refill: true})
+await client.consume("listed-js", {rate})
+
+const logins = new Limiter(client, "login-js", {rate: "5/300d"})
+await logins.admit("anna")
+assert.equal((await logins.balances("anna")).requests.remaining, 4)
+assert.ok(await logins.reset("anna"))
+assert.equal((await logins.balances("anna")).requests.remaining, 5)
+
+const unfinished = await client.acquire("again-js", {limit: 1, key: "again", takeOver: true})
+unfinished.markUnfinished()
+await unfinished.release()
+const again = await client.acquire("again-js", {key: "again"})
+assert.ok(again.fence > unfinished.fence)
+again.backoff("1m")
+await again.release()
+await assert.rejects(client.acquire("again-js", {wait: 0}), {kind: "no_permit"})
 
 const options = {limit: 1, wait: 0}
 const failure = new Error("the work failed")

@@ -35,6 +35,29 @@ with client.acquire("metered-python", cost={"tokens": 20}, timeout=60, release_o
     lease.check()
 assert client.consume("sms-python", rate="5/300d").budgets["requests"].remaining == 4
 
+RATES = "100/300d;1/366d"
+client.consume("listed-python", rate=RATES, peek=True)
+client.consume("listed-python", rate=RATES)
+client.consume("listed-python", rate=RATES, refill=True)
+client.consume("listed-python", rate=RATES)
+
+logins = permitd.Limiter(client, "login-python", rate="5/300d")
+logins.admit("anna")
+assert logins.balances("anna")["requests"].remaining == 4
+assert logins.reset("anna") and logins.balances("anna")["requests"].remaining == 5
+
+with client.acquire("again-python", limit=1, key="again", take_over=True) as first:
+    first.mark_unfinished()
+second = client.acquire("again-python", key="again")
+assert second.fence > first.fence, (first, second)
+second.backoff("1m")
+second.release_nowait()
+try:
+    client.acquire("again-python", wait="1s")
+    raise AssertionError("granted during a backoff")
+except permitd.Problem as problem:
+    assert problem.kind == "no_permit", problem
+
 gate = client.holding("gate-python", limit=1)
 with gate as first:
     first.check()

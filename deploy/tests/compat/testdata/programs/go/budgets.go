@@ -3,8 +3,11 @@ package main
 import (
 	"context"
 	"errors"
+	"net/http/httptest"
+	"time"
 
 	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/limiter"
 )
 
 var acme = map[string]string{"tenant": "acme"}
@@ -84,4 +87,39 @@ func nameRate(ctx context.Context, c *client.Client) {
 	check(must(c.Acquire(ctx, "sms", request)).Release())
 	_, err := c.Acquire(ctx, "sms", request)
 	expect(errors.Is(err, client.ErrNoPermit), err)
+}
+
+// peekAndRefill names a list of rates, of which the longer allows one call.
+func peekAndRefill(ctx context.Context, c *client.Client) {
+	const rate = "100/300d;1/366d"
+	must(c.Consume(ctx, "listed", client.Request{Rate: rate, Peek: true}))
+	must(c.Consume(ctx, "listed", client.Request{Rate: rate}))
+	_, err := c.Consume(ctx, "listed", client.Request{Rate: rate})
+	expect(errors.Is(err, client.ErrNoPermit), err)
+
+	must(c.Consume(ctx, "listed", client.Request{Rate: rate, Refill: true}))
+	must(c.Consume(ctx, "listed", client.Request{Rate: rate}))
+}
+
+// backOff closes a semaphore that has no budget.
+func backOff(ctx context.Context, c *client.Client) {
+	held := must(c.Acquire(ctx, "plain", client.Request{Limit: 1}))
+	check(held.Backoff(time.Minute))
+	check(held.Release())
+	p := problem(c.Acquire(ctx, "plain", client.Request{Limit: 1, Wait: client.NoWait}))
+	expect(p.Cause == "backoff", p)
+}
+
+func limitLogins(ctx context.Context, c *client.Client) {
+	logins := must(limiter.New(c, "login", limiter.Options{Rate: "5/300d", Concurrency: 1}))
+	remaining := func() int64 { return must(logins.Balances(ctx, "anna"))["requests"].Remaining }
+	admission, ok := logins.Admit(httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil), "anna")
+	expect(ok && remaining() == 4, remaining())
+
+	check(admission.Settle(3))
+	admission.Release()
+	await("the real cost is paid", func() bool { return remaining() == 2 })
+
+	check(logins.Reset(ctx, "anna"))
+	expect(remaining() == 5, remaining())
 }

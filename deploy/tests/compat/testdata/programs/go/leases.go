@@ -10,7 +10,6 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"reflect"
 	"strings"
 	"time"
 
@@ -92,16 +91,28 @@ func releaseWhileWaiting(ctx context.Context, c *client.Client) {
 
 func useExclusiveKey(ctx context.Context, c *client.Client) {
 	request := client.Request{Limit: 2, Key: "exclusive", Wait: client.NoWait}
-	// Today's library needs no such field, and has none.
-	if field := reflect.ValueOf(&request).Elem().FieldByName("ExclusiveKey"); field.IsValid() {
-		field.SetBool(true)
-	}
 	held := must(c.Acquire(ctx, "exclusive", request))
 	other := must(client.New(client.Config{URL: serverURL}))
 	defer other.Close()
 	p := problem(other.Acquire(ctx, "exclusive", request))
 	expect(p.Kind == "key_in_use", p)
 	check(held.Release())
+}
+
+// runAgain takes a lease over by its key, and leaves the job unfinished, so that the key gets a new lease.
+func runAgain(ctx context.Context, c *client.Client) {
+	request := client.Request{Limit: 1, Key: "again", TakeOver: true}
+	other := must(client.New(client.Config{URL: serverURL}))
+	defer other.Close()
+	first := must(other.Acquire(ctx, "again", request))
+	second := must(c.Acquire(ctx, "again", request))
+	<-first.Context().Done()
+
+	second.MarkUnfinished()
+	check(second.Release())
+	third := must(c.Acquire(ctx, "again", request))
+	expect(third.Fence > second.Fence, third.Grant)
+	check(third.ReleaseAsync())
 }
 
 func poll(ctx context.Context, c *client.Client) {

@@ -17,8 +17,9 @@ var serverURL, goldModule = os.Args[1], os.Args[2]
 func main() {
 	// Each scenario has its own client and its own semaphores.
 	for _, scenario := range []func(context.Context, *client.Client){
-		waitAndLose, renewAndReleaseInParts, giveUpWaiting, releaseWhileWaiting, useExclusiveKey, poll, connectWithTLS,
-		payAndRefund, consumeQuota, observeAndRefill, listBalances, nameRate,
+		waitAndLose, renewAndReleaseInParts, giveUpWaiting, releaseWhileWaiting, useExclusiveKey, runAgain, poll,
+		connectWithTLS,
+		payAndRefund, consumeQuota, observeAndRefill, listBalances, nameRate, peekAndRefill, backOff, limitLogins,
 		bindPolicies, explainWaiting, promoteAndRevoke, freeze, undeclare, inspectServers,
 	} {
 		c := must(client.New(client.Config{URL: serverURL}))
