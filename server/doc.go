@@ -32,7 +32,7 @@
 //
 // All else is in packages under internal. Each imports only those above it in this list, and none imports this package.
 //
-//	api       the JSON types and the channel's messages, errors, and what a token may not see
+//	api       the JSON types that apitype lacks, the channel's messages, errors, and what a token may not see
 //	httpio    what all handlers need: decoding, answers and pages
 //	eventlog  the log of what operators did and what happened to the cluster
 //	cluster   how a server reaches the leader

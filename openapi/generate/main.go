@@ -71,7 +71,7 @@ func generate(swagger, dir string) error {
 
 // packageName matches the packages whose types are in the API. Package channel has none, and must stay out, or the
 // route /channel.schema.json would lose its first word.
-const packageName = `(?:server|api|operator|policies)`
+const packageName = `(?:server|api|apitype|operator|policies)`
 
 // swagTypeName matches a type as swag names it: api.AcquireRequest, or api.List-policies_Policy for a generic list.
 var swagTypeName = regexp.MustCompile(`\b` + packageName + `\.(List-` + packageName + `_)?(\w+)`)
