@@ -95,11 +95,13 @@ func (m *listMeter) add(words ...any) {
 	m.calls = append(m.calls, fmt.Sprint(words...))
 }
 
-func (m *listMeter) Elected(string)                          {}
-func (m *listMeter) Committed(time.Duration)                 {}
-func (m *listMeter) Granted(_ string, waited time.Duration)  { m.add("granted after ", waited) }
-func (m *listMeter) Refused(_, kind string)                  { m.add("refused: ", kind) }
-func (m *listMeter) Ended(_, reason string, _ time.Duration) { m.add("ended: ", reason) }
+func (m *listMeter) Elected(string)                                  {}
+func (m *listMeter) Committed(time.Duration)                         {}
+func (m *listMeter) Spent(Subject, semaphore.Spending)               {}
+func (m *listMeter) Observed(Subject, string)                        {}
+func (m *listMeter) Granted(_ Subject, waited time.Duration)         { m.add("granted after ", waited) }
+func (m *listMeter) Refused(_ Subject, kind string)                  { m.add("refused: ", kind) }
+func (m *listMeter) Ended(_ Subject, reason string, _ time.Duration) { m.add("ended: ", reason) }
 
 // One poller never comes back, one collects after 5 s, and one gives up. Only the last counts as refused, and no lease
 // counts as expired, which would fire an alert.

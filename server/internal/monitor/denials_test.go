@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/permitd/permitd/engine/semaphore"
 )
 
 // The alert fires if, within ten minutes, three requests were denied and none passed. A request that only found no
@@ -30,19 +32,19 @@ func TestASemaphoreDeniesEverybodyByTheConditionOfTheAlert(t *testing.T) {
 		"a cancelled request":    {[]string{denied, denied, denied, "cancelled"}, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m := New(Config{LeaseLog: &LeaseLog{}}).Meter().(meter)
+			m := New(Config{LeaseLog: &LeaseLog{}})
 			var d Denials
 			for _, step := range test.steps {
 				if pause, err := time.ParseDuration(step); err == nil {
-					d.Sample(m.Monitor)
+					d.Sample(m)
 					time.Sleep(pause)
 				} else if step == "granted" {
-					m.Granted("db", 0)
+					m.Granted(subject("db", semaphore.NameLasting), 0)
 				} else {
-					m.Refused("db", step)
+					m.Refused(subject("db", semaphore.NameLasting), step)
 				}
 			}
-			d.Sample(m.Monitor)
+			d.Sample(m)
 			if got := d.DeniesEverybody("db"); got != test.want {
 				t.Errorf("%s: DeniesEverybody is %v, want %v", name, got, test.want)
 			}
