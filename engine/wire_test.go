@@ -10,10 +10,8 @@ import (
 
 // A follower of the last release sends some acquires as "acquire_named". The rate allows one consume an hour.
 func TestALeaderAppliesARateUnderEitherNameOfTheCommand(t *testing.T) {
-	for _, name := range []string{"acquire", "acquire_rated", "acquire_named"} {
-		synctest.Test(t, func(t *testing.T) {
 	for _, name := range []string{"acquire", "acquire_named"} {
-		testenv.VirtualTime(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork()
 			n.start(t, "leader", newMemoryNodes(1), Config{})
 			conn, err := n.dial("follower")(t.Context(), "leader")
