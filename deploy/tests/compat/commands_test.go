@@ -201,7 +201,7 @@ var commandScripts = map[string][]commandStep{
 	"what requests add to a definition": {
 		{"consume db --rate 1/300d", "", 0},
 		{"consume db --rate 1/300d", "requests", 75},
-		{"get db", "1/300d", 0},
+		{"get db", "named_rate", 0},
 		{"template put lock/* --rate 100/300d", "lock/*", 0},
 		{"acquire lock/a --limit 1 --ttl 1h", "", 0},
 		{"run lock/a --limit 1 --wait 0 -- true", "in use", 75},

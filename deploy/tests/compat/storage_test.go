@@ -359,7 +359,7 @@ func verifyAdditions(s *server) {
 	s.expect(200, "GET "+semaphores+"added-limit", "").has(s.t, "declared=true", "status.named.limit=2")
 	s.expect(200, "POST "+semaphores+"added-limit/acquire", "limit=2&wait=0")
 	s.expect(423, "POST "+semaphores+"added-limit/acquire", "limit=2&wait=0")
-	s.expect(200, "GET "+semaphores+"added-rate", "").has(s.t, "declared=true", "status.named.rate=3/366d")
+	s.expect(200, "GET "+semaphores+"added-rate", "").has(s.t, "declared=true", "status.named.rate=3/8784h")
 	s.expect(200, "POST "+semaphores+"added-rate/consume", "rate=3/366d").has(s.t, "budgets.requests.remaining=0")
 }
 
