@@ -28,6 +28,7 @@ test: build
 const starterCargo = `[package]
 name = "policy"
 edition = "2024"
+rust-version = "1.100"
 
 [lib]
 crate-type = ["cdylib"]
@@ -58,7 +59,7 @@ var starters = map[string]struct {
 }{
 	"go": {
 		map[string]string{"main.go": "starter/main.go", "permitd/permitd.go": "permitd/permitd.go"},
-		"Go 1.24 or later",
+		"Go 1.27 or later",
 		// Without -trimpath and -buildvcs=false, each folder and each commit would give another version.
 		`GOWORK=off GOOS=wasip1 GOARCH=wasm go build -trimpath -buildvcs=false ` +
 			`-buildmode=c-shared -ldflags="-s -w" -o policy.wasm`,
@@ -75,7 +76,7 @@ var starters = map[string]struct {
 			"permitd/lib.rs":     "lib.rs",
 			"permitd/permitd.rs": "permitd.rs",
 		},
-		"Rust 1.85 or later (rustup target add wasm32-unknown-unknown)",
+		"Rust 1.100 or later (rustup target add wasm32-unknown-unknown)",
 		"cargo build --release --target wasm32-unknown-unknown --target-dir target && cp target/wasm32-unknown-unknown/release/policy.wasm .",
 	},
 	"assemblyscript": {
@@ -103,7 +104,7 @@ func NewStarter(language string) (Starter, error) {
 		files[path] = text
 	}
 	if language == "go" {
-		files["go.mod"] = []byte("module policy\n\ngo 1.24\n")
+		files["go.mod"] = []byte("module policy\n\ngo 1.27.0\n")
 		const guestModule = "github.com/permitd/permitd/policies/guests/go"
 		files["main.go"] = bytes.ReplaceAll(files["main.go"], []byte(guestModule), []byte("policy"))
 	}

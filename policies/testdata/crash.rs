@@ -4,7 +4,7 @@
 #[path = "../guests/rust/permitd.rs"]
 mod permitd;
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, _available: i64, _waiting: i64) -> i64 {
     match requested {
         2 => panic!("no tier for {} permits", requested),

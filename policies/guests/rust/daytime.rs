@@ -10,7 +10,7 @@ fn offset_at(unix_ms: i64) -> Option<i32> {
     permitd::utc_offset(zone, unix_ms)
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn configure() -> i32 {
     if offset_at(0).is_some() {
         return 0;
@@ -19,7 +19,7 @@ pub extern "C" fn configure() -> i32 {
     1
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, _available: i64, _waiting: i64) -> i64 {
     let now = permitd::now_ms();
     let hour = (now / 1000 + i64::from(offset_at(now).unwrap_or(0))) / 3600 % 24;

@@ -5,7 +5,7 @@
 mod permitd;
 
 /// Returns the weight of a request, permitd::NO_OPINION, or permitd::deny("why").
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, _available: i64, _waiting: i64) -> i64 {
     let mut buf = [0u8; 16];
     if permitd::attribute("tier", &mut buf) == Some(b"gold") {

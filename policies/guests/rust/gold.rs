@@ -3,7 +3,7 @@
 
 mod permitd;
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, limit: i64, available: i64, _waiting: i64) -> i64 {
     let mut buf = [0u8; 16];
     if permitd::attribute("tier", &mut buf) == Some(b"gold") {

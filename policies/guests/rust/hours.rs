@@ -100,7 +100,7 @@ impl Hours {
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn configure() -> i32 {
     let (text, hours) = unsafe { (&mut *core::ptr::addr_of_mut!(TEXT), &mut *core::ptr::addr_of_mut!(HOURS)) };
     text.load();
@@ -115,7 +115,7 @@ pub extern "C" fn configure() -> i32 {
     0
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, _available: i64, _waiting: i64) -> i64 {
     let hours = unsafe { &*core::ptr::addr_of!(HOURS) };
     if hours.is_open() {

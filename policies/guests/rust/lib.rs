@@ -32,7 +32,7 @@ fn read_string(get: impl Fn(&mut [u8]) -> i32) -> Option<String> {
 
 /// The server calls this once in each instance. The target has no standard error, so the text of a panic would be lost without the hook.
 #[cfg(all(feature = "std", target_os = "unknown"))]
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn _initialize() {
     std::panic::set_hook(std::boxed::Box::new(|info| log_panic(info)));
 }

@@ -1,6 +1,6 @@
 //! The core of the crate permitd. It also works without cargo, as `mod permitd;` of a policy without the standard library:
 //!
-//!   rustc --target wasm32-unknown-unknown -O -C panic=abort -C link-arg=-zstack-size=16384 --crate-type cdylib policy.rs
+//!   rustc --edition 2024 --target wasm32-unknown-unknown -O -C panic=abort -C link-arg=-zstack-size=16384 --crate-type cdylib policy.rs
 //!
 //! Export evaluate, and configure if the policy has a configuration. What is kept in statics is shared by all requests that the
 //! same instance serves, unless the binding says isolation: fresh.
@@ -11,7 +11,7 @@ pub const NO_OPINION: i64 = 0;
 
 pub(crate) mod host {
     #[link(wasm_import_module = "permitd_v1")]
-    extern "C" {
+    unsafe extern "C" {
         pub fn attr_get(key: *const u8, key_len: usize, buf: *mut u8, cap: usize) -> i32;
         pub fn attrs_all(buf: *mut u8, cap: usize) -> i32;
         pub fn config_get(buf: *mut u8, cap: usize) -> i32;
@@ -27,7 +27,7 @@ pub(crate) mod host {
 }
 
 /// Says for which ABI this was written.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn permitd_abi_v1() {}
 
 #[cfg(not(feature = "std"))]

@@ -33,14 +33,14 @@ fn over(line: &[u8]) -> Result<bool, ()> {
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn configure() -> i32 {
     let text = unsafe { &mut *core::ptr::addr_of_mut!(TEXT) };
     text.load();
     table::check(text.get(), over)
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, available: i64, _waiting: i64) -> i64 {
     let share = match table::find(unsafe { &*core::ptr::addr_of!(TEXT) }.get()) {
         Some(share) => share,

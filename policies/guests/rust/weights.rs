@@ -15,14 +15,14 @@ mod table;
 // An instance serves one request at a time.
 static mut TEXT: table::Text = table::Text::new();
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn configure() -> i32 {
     let text = unsafe { &mut *core::ptr::addr_of_mut!(TEXT) };
     text.load();
     table::check(text.get(), |_| Ok(false))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub extern "C" fn evaluate(requested: i64, _limit: i64, _available: i64, _waiting: i64) -> i64 {
     match table::find(unsafe { &*core::ptr::addr_of!(TEXT) }.get()) {
         None => permitd::NO_OPINION,
