@@ -1,12 +1,12 @@
 #!/bin/sh
 # Runs the checks that a release needs besides CI, or those of them that the arguments name. It continues after a failure, and ends
-# with a table of results and minutes. Like .ci/run, it needs root on Debian, a full clone, Go and micromamba.
+# with a table of results and minutes. It needs the same as .ci/run, and micromamba.
 # shellcheck disable=SC2086,SC2317,SC2329 # The list of steps is unquoted, and step calls the functions.
 set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix replay staticcheck newest-go ordinary sim model-check race chaos mutate"
+steps="build redis-matrix replay staticcheck ordinary sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in
@@ -35,7 +35,6 @@ check() {
 	replay) replays_exactly ;;
 	ordinary) make bench ROWS=ordinary ;;
 	staticcheck) make lint LANGUAGES=staticcheck ;;
-	newest-go) GOTOOLCHAIN=$newest_go make test-short ;;
 	*) make "$1" ;;
 	esac
 }

@@ -1,9 +1,6 @@
 # shellcheck shell=sh
 # What .ci/run and .ci/release-check.sh share. A script that sources this file ends with a table of its steps.
 
-# shellcheck disable=SC2034 # Both scripts use it.
-newest_go=go1.27.5
-
 # With this, a test that lacks a program fails, and is not skipped.
 export CI=true
 

@@ -1,5 +1,5 @@
 # Each push to main, each pull request and each tag runs .ci/run, govulncheck, the portable tests on other systems, the
-# image, and the newest versions of Go, the runtimes and the balancers. A tag also runs make release-check, and then
+# image, and the newest versions of the balancers. A tag also runs make release-check, and then
 # publishes what make release has made. The other runs have five steps of make release-check instead.
 name: CI
 on:
@@ -14,75 +14,43 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm # root on Debian, so that make tools can install what tests start
+      image: golang:1.27-bookworm # root on Debian, so that make tools can install what tests start
       options: --init --cap-add SYS_ADMIN # tests leave orphans to reap, and one needs a PID namespace
     timeout-minutes: 50
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0} # the compatibility tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v3 # for Rust and golangci-lint
-        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
+      - uses: ./.github/actions/languages
       - run: .ci/run
 
   release-check:
     if: github.ref_type == 'tag'
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init --cap-add SYS_ADMIN
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0}
       - run: git config --global --add safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v3
-        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
+      - uses: ./.github/actions/languages
       - run: make release-check
 
   newest-redis:
     if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init --cap-add SYS_ADMIN
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v3
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
       - run: make redis-matrix
-
-  newest-go:
-    runs-on: ubuntu-latest
-    container:
-      image: golang:1.27-bookworm
-      options: --init --cap-add SYS_ADMIN
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v5
-      - run: make test-go
-
-  newest-runtimes:
-    runs-on: ubuntu-latest
-    container:
-      image: golang:1.26-bookworm
-      options: --init --cap-add SYS_ADMIN
-    timeout-minutes: 40
-    steps:
-      - uses: actions/checkout@v5
-        with: {fetch-depth: 0}
-      - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/setup-java@v5
-        with: {distribution: temurin, java-version: "27"}
-      - uses: mamba-org/setup-micromamba@v3
-        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none, generate-run-shell: false}
-      - run: micromamba create -q -y -p /opt/newest --override-channels -c conda-forge python nodejs
-      - run: /opt/newest/bin/python -m venv deploy/clients/.venv
-      - run: .ci/tools.sh all
-      - run: ln -sf /opt/newest/bin/node deploy/clients/.venv/bin/node
-      - run: go test -timeout 30m -parallel 4 ./deploy/tests/conformance
 
   newest-balancers:
     runs-on: ubuntu-latest
@@ -93,21 +61,21 @@ jobs:
     steps:
       - run: apt-get -qq update && apt-get -qq -y install ca-certificates curl git redis-server
       - run: apt-get -qq -y -t experimental install haproxy nginx
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true}
       - run: go test -run 'Nginx|Balancers|BehindEachProxy' ./server/command/clitests ./deploy/tests/platforms
 
   race:
     if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init --cap-add SYS_ADMIN
     timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make race
 
   sim:
@@ -115,9 +83,9 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true}
       - run: make sim
 
   model-check:
@@ -125,28 +93,28 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true}
       - run: make model-check
 
   mutate:
     if: github.ref_type != 'tag'
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make mutate
 
   govulncheck:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true}
       - run: go run golang.org/x/vuln/cmd/govulncheck@latest ./...
 
   platforms:
@@ -164,9 +132,9 @@ jobs:
     env:
       MSYS_NO_PATHCONV: "1" # or bash on Windows takes the pattern of -skip for a path
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+      - uses: actions/checkout@v7
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true}
       - if: matrix.install
         run: ${{ matrix.install }}
       - run: go test -skip Nginx ${{ matrix.flags }} ./deploy/tests/platforms ./policies/wasm ./engine/internal/errno
@@ -178,7 +146,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: docker build -t permitd .
       - run: docker run -d --name permitd -e PERMITD_LISTEN=:8000 -v permitd:/data permitd serve --insecure
       - run: timeout 60 sh -c 'until docker ps --filter health=healthy | grep -q permitd; do sleep 1; done'
@@ -198,10 +166,11 @@ jobs:
       PRERELEASE: ${{ contains(github.ref_name, '-') }}
       PUSH_IMAGE: ${{ secrets.DOCKER_TOKEN != '' }} # The condition of a step cannot read a secret.
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0}
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true} # go.mod names 1.26.0, which lacks the security fixes since
+      - uses: actions/setup-go@v7
+        with: {go-version: "1.27", check-latest: true} # go.mod names 1.27.0, which lacks the security fixes since
+      - uses: ./.github/actions/languages
       - run: make release RELEASE_TAG="$GITHUB_REF_NAME"
       - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes --prerelease="$PRERELEASE"
         env:

@@ -15,9 +15,9 @@ jobs:
         clocks: [virtual, real]
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init --cap-add SYS_ADMIN
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: make repeat CLOCKS=${{ matrix.clocks }}

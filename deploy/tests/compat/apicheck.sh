@@ -10,7 +10,7 @@ trap 'rm -rf "$work"' EXIT
 
 # The tools are installed, because go run would ask the module proxy at each call.
 GOBIN=$work go install -ldflags=-w golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
-GOBIN=$work go install -ldflags=-w github.com/oasdiff/oasdiff@v1.39.0
+GOBIN=$work go install -ldflags=-w github.com/oasdiff/oasdiff@v1.46.0
 
 # With --compile, it only leaves the two tools in Go's build cache.
 [ "${1:-}" != --compile ] || exit 0
