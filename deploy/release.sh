@@ -1,6 +1,6 @@
 #!/bin/sh
 # Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jar and its sources,
-# an SBOM and checksums. Needs Go, Python with pip, npm, Java 17 and Maven.
+# an SBOM and checksums. Needs Go, Python with pip, npm, Java and Maven.
 # The version is $RELEASE_TAG. Without it, git describe chooses among the tags of the commit, and may pick a release candidate.
 #
 # release.sh --host DIR VERSION is the quick form for tests: for this system only, from Go's usual build cache, and without an SBOM.
