@@ -28,7 +28,7 @@ has_wasm_target() { [ -d "$(rustc --target wasm32-unknown-unknown --print target
 
 # has_version NAME LEAST PROGRAM names what the user has to install, and fails, unless the program has at least that version.
 has_version() {
-	found=$("$3" --version 2>/dev/null | grep -Eo '[0-9][0-9.]*' | head -n 1)
+	found=$("$3" --version 2>/dev/null | grep -Eo '(^v| )[0-9][0-9.]*' | head -n 1 | tr -d ' v')
 	printf '%s\n' "$2" "$found" | sort -V -C && return
 	echo "This is yours to install: $1 $2 or later. The PATH has ${found:-no $3}." >&2
 	return 1
