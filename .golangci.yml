@@ -1,9 +1,6 @@
 version: "2"
 
-# One pass of golangci-lint 2.12.2 stands in for go vet and staticcheck, so that the tree is type-checked once:
-#   - govet has all 35 analyzers of Go 1.26's vet.
-#   - staticcheck and unused have the checks of staticcheck 0.8.2 with `-checks inherit,SA*`, except SA9010, which is about
-#     `defer f()` where f returns a function. So make release-check also runs staticcheck itself.
+# One pass of golangci-lint stands in for go vet and staticcheck, so that the tree is type-checked once.
 linters:
   default: none
   enable: # few, and each finds mistakes

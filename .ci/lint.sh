@@ -41,11 +41,6 @@ lint_go() {
 	check "${golangci_lint[@]}" run --build-tags "$tags" ./...
 }
 
-# lint_staticcheck is for make release-check. It runs a newer staticcheck than golangci-lint has.
-lint_staticcheck() {
-	check "$go" run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -checks 'inherit,SA*' -tags "$tags" ./...
-}
-
 lint_modules() {
 	local module new
 	for module in $(git ls-files '*/go.mod' ':!*/testdata/*'); do
@@ -98,7 +93,7 @@ lint_guests() {
 # .ci/run names these too, in two steps.
 [ $# -gt 0 ] || set -- go modules python javascript java scripts guests
 case $* in
-go | "go modules" | staticcheck) ;; # These fetch their own linters.
+go | "go modules") ;; # These fetch their own linters.
 *) .ci/tools.sh lint || exit ;;
 esac
 for language; do

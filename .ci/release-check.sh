@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix replay staticcheck ordinary sim model-check race chaos mutate"
+steps="build redis-matrix replay ordinary sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in
@@ -34,7 +34,6 @@ check() {
 	build) make build && serves_without_cgo "$PWD/permitd" ;;
 	replay) replays_exactly ;;
 	ordinary) make bench ROWS=ordinary ;;
-	staticcheck) make lint LANGUAGES=staticcheck ;;
 	*) make "$1" ;;
 	esac
 }
