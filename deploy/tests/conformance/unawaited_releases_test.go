@@ -25,7 +25,7 @@ var unawaitedPairs = map[string]func(t *testing.T, url string){
 		}
 	},
 	"Java": func(t *testing.T, url string) {
-		options := jvmOptions(needJava(t), false)
+		options := jvmOptions(needJava(t))
 		runAgainst(javaBinary(), append(options, "UnawaitedPairs")...)(t, url)
 	},
 	"JavaScript":                   runAgainst(node, "testdata/unawaited/pairs.js"),
