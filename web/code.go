@@ -3,22 +3,14 @@ package web
 import (
 	"fmt"
 	"html"
+	"io"
 	"regexp"
 	"strings"
 
-	"github.com/yuin/goldmark/ast"
-	"github.com/yuin/goldmark/renderer"
-	"github.com/yuin/goldmark/util"
+	"github.com/yuin/goldmark/v2/ast"
+	"github.com/yuin/goldmark/v2/renderer"
+	"github.com/yuin/goldmark/v2/util"
 )
-
-// codeRenderer writes the manual's fenced blocks of code. A block that begins with "```go main.go" gets the caption
-// main.go.
-type codeRenderer struct{}
-
-// RegisterFuncs implements [renderer.NodeRenderer].
-func (codeRenderer) RegisterFuncs(r renderer.NodeRendererFuncRegisterer) {
-	r.Register(ast.KindFencedCodeBlock, renderCode)
-}
 
 var (
 	// prompted matches a command of a transcript, with its continuation lines.
@@ -31,15 +23,14 @@ var (
 // nobody copies it.
 func markCommands(markup string) string { return prompted.ReplaceAllString(markup, "$1<kbd>$2</kbd>") }
 
-func renderCode(w util.BufWriter, source []byte, n ast.Node, entering bool) (ast.WalkStatus, error) {
+// renderCode writes a block of code. A block that begins with "```go main.go" gets the caption main.go.
+func renderCode(w io.Writer, source []byte, n ast.Node, entering bool, _ renderer.Context) (ast.WalkStatus, error) {
 	if !entering {
 		return ast.WalkContinue, nil
 	}
-	var language, note string
-	if info := n.(*ast.FencedCodeBlock).Info; info != nil {
-		language, note, _ = strings.Cut(html.EscapeString(string(info.Value(source))), " ")
-	}
-	code := string(util.EscapeHTML(n.Lines().Value(source)))
+	block := n.(*ast.CodeBlock)
+	language, note, _ := strings.Cut(html.EscapeString(block.Info.Str(source)), " ")
+	code := string(util.EscapeHTML(block.Value.Bytes(source)))
 	if language == "console" {
 		code = markCommands(code)
 	}

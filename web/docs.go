@@ -13,14 +13,12 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/yuin/goldmark"
-	"github.com/yuin/goldmark/ast"
-	"github.com/yuin/goldmark/extension"
-	tables "github.com/yuin/goldmark/extension/ast"
-	"github.com/yuin/goldmark/parser"
-	"github.com/yuin/goldmark/renderer"
-	"github.com/yuin/goldmark/text"
-	"github.com/yuin/goldmark/util"
+	"github.com/yuin/goldmark/v2/ast"
+	"github.com/yuin/goldmark/v2/extension"
+	tables "github.com/yuin/goldmark/v2/extension/ast"
+	"github.com/yuin/goldmark/v2/parser"
+	htmlrenderer "github.com/yuin/goldmark/v2/renderer/html"
+	"github.com/yuin/goldmark/v2/text"
 )
 
 // This file renders the manual from the Markdown in docs/, and serves it with the text for its search.
@@ -228,13 +226,10 @@ var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`)
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
 	p := &page{Path: pathOf(name + ".md")}
-	markdown := goldmark.New(
-		goldmark.WithExtensions(extension.Table),
-		goldmark.WithParserOptions(parser.WithAutoHeadingID()),
-	)
-	markdown.Renderer().AddOptions(renderer.WithNodeRenderers(util.Prioritized(codeRenderer{}, 0)))
-	document := markdown.Parser().Parse(text.NewReader(source))
-	titleOf := func(n ast.Node) string { return inlineMarkup.ReplaceAllString(string(n.Lines().Value(source)), "$1") }
+	document := parser.New(parser.WithAutoHeadingID(), parser.WithExtensions(extension.NewTableParser())).Parse(source)
+	titleOf := func(n ast.Node) string {
+		return inlineMarkup.ReplaceAllString(text.NewLines(n.(ast.BlockNode).Source()).Str(source), "$1")
+	}
 	// Walk only returns the errors of its callback, which has none.
 	_ = ast.Walk(document, func(n ast.Node, entering bool) (ast.WalkStatus, error) {
 		if !entering {
@@ -242,25 +237,29 @@ func parse(name string) *page {
 		}
 		switch n := n.(type) {
 		case *ast.Link:
-			n.Destination = []byte(pathOf(string(n.Destination)))
+			n.Destination = text.NewSingleLineValue(pathOf(n.Destination.Value(source)), text.IdentityDecoder)
 		case *ast.Heading:
-			id, _ := n.AttributeString("id")
+			id, _ := n.Attribute("id")
 			switch n.Level {
 			case 1:
 				p.Title = titleOf(n)
 			case 2:
-				p.Sections = append(p.Sections, section{string(id.([]byte)), titleOf(n)})
+				p.Sections = append(p.Sections, section{id.Value(source), titleOf(n)})
 			}
 		case *tables.TableRow: // A phone shows the cells below each other, so each cell needs its column's header.
-			header := n.Parent().FirstChild().FirstChild()
+			header := n.Parent().PreviousSibling().FirstChild()
 			for cell := n.FirstChild(); cell != nil; cell, header = cell.NextSibling(), header.NextSibling() {
-				cell.SetAttributeString("data-header", titleOf(header))
+				cell.SetAttribute("data-header", text.NewMultiLineValue(titleOf(header), text.IdentityDecoder))
 			}
 		}
 		return ast.WalkContinue, nil
 	})
+	renderer := htmlrenderer.New(
+		htmlrenderer.WithExtensions(extension.NewTableHTMLRenderer()),
+		htmlrenderer.WithNodeRenderer(ast.KindCodeBlock, htmlrenderer.NodeRendererFunc(renderCode)),
+	)
 	var body bytes.Buffer
-	if err := markdown.Renderer().Render(&body, source, document); err != nil {
+	if err := renderer.Render(&body, source, document); err != nil {
 		panic(err)
 	}
 	p.Body = template.HTML(accessibility.Replace(body.String()))
