@@ -162,7 +162,7 @@ type HistoryEntry struct {
 	// When the lease was granted.
 	GrantedAt time.Time `json:"granted_at"`
 	// When the lease ended. It is left out while the lease is held.
-	EndedAt time.Time `json:"ended_at,omitzero"`
+	EndedAt time.Time `json:"ended_at,omitzero" validate:"optional"`
 	// How long the lease was held, or has been held so far, in milliseconds.
 	HeldMS int64 `json:"held_ms"`
 	// How the lease ended, or `held` if it has not. With `shrunk`, the holder gave these slots back and kept others.

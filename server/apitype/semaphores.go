@@ -62,9 +62,9 @@ type Pause struct {
 
 // PauseChange is a template or a semaphore that was paused or resumed.
 type PauseChange struct {
-	Template  string `json:"template,omitempty"`  // The pattern, if it is a template.
-	Semaphore string `json:"semaphore,omitempty"` // The name, if it is a semaphore.
-	Ended     Pause  `json:"ended,omitzero"`      // The pause that a resume has ended.
+	Template  string `json:"template,omitempty"`                 // The pattern, if it is a template.
+	Semaphore string `json:"semaphore,omitempty"`                // The name, if it is a semaphore.
+	Ended     Pause  `json:"ended,omitzero" validate:"optional"` // The pause that a resume has ended.
 }
 
 // PreviousPolicy is the policy that a semaphore or a template had before a change.
