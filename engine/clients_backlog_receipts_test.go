@@ -216,8 +216,7 @@ func (log *answerLog) expect(t *testing.T, when string, want ...string) {
 func openWithSlowNode(t *testing.T) *Engine {
 	node := quorumtest.NewWire(newMemoryNodes(1)[0])
 	e := open(t, Config{Nodes: []Node{node}})
-	time.Sleep(time.Second) // The first writes are committed meanwhile.
-	synctest.Wait()
+	synctest.Sleep(time.Second) // The first writes are committed meanwhile.
 	node.Set(slowCalls)
 	t.Cleanup(func() { node.Set(nil) })
 	return e

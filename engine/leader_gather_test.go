@@ -22,8 +22,7 @@ func TestATryThatIsCancelledWhileTheLeaderGathersIsNotMade(t *testing.T) {
 		leader.Close()
 		time.Sleep(serversConnectWithin / 2)
 		cancelled := requestLease(b.Engine, mutexRequest("db", noWait), notRenewed)
-		time.Sleep(reconnectElsewhere)
-		synctest.Wait()
+		synctest.Sleep(reconnectElsewhere)
 		if len(cancelled.events) > 0 {
 			t.Fatalf("the try was not held back: %+v", <-cancelled.events)
 		}

@@ -370,8 +370,7 @@ func (c *cluster) beginHandover() (successor, late *server) {
 	old.awaitReign(c.t)
 	successor = c.start("successor", withLatency(time.Millisecond, time.Second))
 	late = c.start("late")
-	time.Sleep(time.Second)
-	synctest.Wait()
+	synctest.Sleep(time.Second)
 	resumesAt := time.Now().Add(600 * time.Millisecond)
 	for _, wire := range late.wires {
 		wire.Set(outage{hangs: true}.until(resumesAt))

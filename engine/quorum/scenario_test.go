@@ -188,8 +188,7 @@ func (p *scriptedServer) deliverHeld(op string, nodes ...int) {
 
 // awaitReconnects gives the servers time to connect again to nodes that they have lost.
 func (s *scenario) awaitReconnects() {
-	time.Sleep(300 * time.Millisecond) // A server dials and polls every 250 ms.
-	synctest.Wait()
+	synctest.Sleep(300 * time.Millisecond) // A server dials and polls every 250 ms.
 }
 
 // gate passes, holds or drops the messages from one server to one node.

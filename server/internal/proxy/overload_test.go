@@ -147,8 +147,7 @@ func answerAsAsked(w http.ResponseWriter, r *http.Request) {
 
 // statusAfter lets some time pass, and returns the status of svc.
 func (f *fleet) statusAfter(d time.Duration) client.Status {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	return must(f.operator.Semaphore(f.Context(), "svc")).Status
 }
 

@@ -201,11 +201,10 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 // shareEntrySetter is entrySetter for TENANT:NAME=VALUE. example is a NAME=VALUE that read accepts.
 func (f definitionFields) shareEntrySetter(read func(string) (any, error), example string) func(string) error {
 	return func(text string) error {
-		at := strings.LastIndexByte(text, ':')
-		if at < 0 {
+		tenant, pair, found := strings.CutLast(text, ":")
+		if !found {
 			return fmt.Errorf("write TENANT:NAME=VALUE, such as '*:%s'", example)
 		}
-		tenant, pair := text[:at], text[at+1:]
 		setBudget := f.object("share_budgets").entrySetter(tenant, read)
 		if err := setBudget(pair); err != nil {
 			return fmt.Errorf("after %q, %w", tenant+":", err)

@@ -81,8 +81,8 @@ func checkWant(cmd *cobra.Command, args []string, i int) error {
 
 // splitWant splits NAME[=PERMITS] as ReadWants does. permits is "" if the argument has none.
 func splitWant(arg string) (name, permits string) {
-	if at := strings.LastIndexByte(arg, '='); at > 0 {
-		return arg[:at], arg[at+1:]
+	if name, permits, _ := strings.CutLast(arg, "="); name != "" {
+		return name, permits
 	}
 	return arg, ""
 }
