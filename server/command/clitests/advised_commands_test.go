@@ -38,7 +38,7 @@ var advisedChanges = map[string]string{
 	"engine/quorum/loss.go":                                "nodes recover",
 	"engine/quorum/move.go":                                "restore",
 	"engine/redisnode/errors.go":                           "move, restore",
-	"engine/semaphore/definition_caller_rate.go":           "template put",
+	"engine/semaphore/named_amounts.go":                    "template put",
 	"engine/semaphore/retry_exclusive_key.go":              "break",
 	"server/client/connection.go":                          "token new",
 	"server/command/internal/admincmd/create.go":           "edit, import, resize",

@@ -91,7 +91,7 @@ func TestUndeclareIgnoresTheConditionIfAbsent(t *testing.T) {
 
 	_, err := w.state.Undeclare(w.now, time.Unix(1, 0), "db", Condition{IfAbsent: true}, "ops")
 
-	if declared := w.mustFind("db").declared; err != nil || declared {
+	if declared := w.mustFind("db").origin == originDeclared; err != nil || declared {
 		t.Errorf("got the error %v and declared=%v, want neither", err, declared)
 	}
 }
