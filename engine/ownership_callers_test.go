@@ -55,6 +55,8 @@ var (
 	}
 )
 
+func (k callerKind) sendsOwnKey() bool { return k.ownKey && !k.hasPlace }
+
 // as returns a variant of k.
 func (k callerKind) as(name string, change func(*callerKind)) callerKind {
 	k.name = name

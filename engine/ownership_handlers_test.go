@@ -109,7 +109,7 @@ func (m *model) begin(conn *modelConn) func(Event) {
 func (m *model) handleAcquire(conn *modelConn, message callerMessage) {
 	c, e := conn.caller, conn.server.engine
 	a := Acquire{
-		Wants: modelWants, Holder: modelHolder, Wait: time.Hour,
+		Wants: m.wants(), Any: m.pool, Holder: modelHolder, Wait: time.Hour,
 		Key: c.key(), Call: c.call(message.attempt), ExclusiveKey: c.exclusive,
 	}
 	if c.polls {

@@ -14,6 +14,7 @@ import (
 //  2. At most one caller believes that it holds a lease, once no message is on its way.
 //  3. No lease stays without an owner, once no message is on its way.
 //  4. Under a quota, no run gets the lease of another run, and no retry replaces its own lease. So each run pays once.
+//  5. A key that asks for any one of two locks never has both.
 //
 // Refusing everybody would satisfy them, so two more checks look for victims of the rule: a caller that has its key to
 // itself never fails, and no caller waits for an answer that will not come.
@@ -43,14 +44,20 @@ func (m *model) violate(format string, args ...any) {
 	}
 }
 
-// heldLease returns the lease of the lock, or nil if no caller has it.
-func (m *model) heldLease() *semaphore.Lease {
-	for l := range m.leader.state.Held("db", math.MaxInt64) {
-		if l.ID != strangerLease {
-			return l
+// heldLease returns the callers' lease, or nil if they have none. It checks invariant 5.
+func (m *model) heldLease() (held *semaphore.Lease) {
+	for _, want := range m.wants() {
+		for l := range m.leader.state.Held(want.Semaphore, math.MaxInt64) {
+			if l.ID == strangerLease {
+				continue
+			}
+			if held != nil {
+				m.violate("one key has both locks, in the leases %s and %s", held.ID, l.ID)
+			}
+			held = l
 		}
 	}
-	return nil
+	return held
 }
 
 // observe checks what a command has done to the lease.
@@ -87,7 +94,7 @@ func (m *model) observe(cause commandLabel) {
 	m.attachment = l.Attach
 	m.disconnected = false
 	if m.owner != nil && m.owner.exclusive { // The mark has no effect on any other lease.
-		leases, _, _ := m.leader.state.Leases(m.now, "db", "", 0 /* olderThan */, 0 /* after */, 1 /* count */)
+		leases, _, _ := m.leader.state.Leases(m.now, "", "", 0 /* olderThan */, 0 /* after */, 1 /* count */)
 		m.disconnected = leases[0].Disconnected
 	}
 }
@@ -162,9 +169,8 @@ func (m *model) checkFence(c *modelCaller, granted *Lease) {
 
 // checkFailure checks that a caller which names its call loses only to a rival.
 func (m *model) checkFailure(c *modelCaller, why string) {
-	usesSharedKey := func(c *modelCaller) bool { return !c.ownKey || c.hasPlace }
 	hasRival := slices.ContainsFunc(m.callers, func(other *modelCaller) bool {
-		return other != c && other.state != callerIdle && usesSharedKey(c) && usesSharedKey(other)
+		return other != c && other.state != callerIdle && !c.sendsOwnKey() && !other.sendsOwnKey()
 	})
 	if c.namesCall && c.state <= callerHolding && !hasRival {
 		m.violate("%s has its key to itself, but gets %s", c.id, why)

@@ -40,6 +40,8 @@ type modelCase struct {
 	cutOff bool
 	// metered gives the lock a quota, so that a run which takes over the key of another must get a lease of its own.
 	metered bool
+	// pool lets the callers ask for any one of two locks. All of them must use sharedKey, which may get only one lock.
+	pool bool
 	// faults limits the lost connections, the lost links, the failovers, and the callers that give up.
 	faults int
 	// delaysAll makes each message a step of its own. Otherwise only the servers' commands and the end of a connection
@@ -68,6 +70,10 @@ var searchCases = []modelCase{
 	{faults: 1, callers: []callerKind{runWithKey, runWithKey}, metered: true},
 	{faults: 0, callers: []callerKind{runWithKey, runWithKey}, cutOff: true, metered: true},
 	{faults: 1, callers: []callerKind{restPoller, library}},
+	{faults: 2, callers: []callerKind{library}, pool: true},
+	{faults: 1, callers: []callerKind{library, restCaller}, pool: true, busy: true},
+	{faults: 1, callers: []callerKind{restPoller}, pool: true, busy: true},
+	{faults: 1, callers: []callerKind{runWithKey, runWithKey}, pool: true, metered: true},
 }
 
 func (c modelCase) String() string {
@@ -83,6 +89,9 @@ func (c modelCase) String() string {
 	}
 	if c.metered {
 		names = append(names, "metered")
+	}
+	if c.pool {
+		names = append(names, "pool")
 	}
 	return strings.Join(names, "+")
 }
@@ -137,6 +146,7 @@ func drawCase(random *rand.Rand) modelCase {
 		for range 2 + random.IntN(2) {
 			c.callers = append(c.callers, callerKinds[random.IntN(len(callerKinds))])
 		}
+		c.pool = random.IntN(2) == 0 && !slices.ContainsFunc(c.callers, callerKind.sendsOwnKey)
 	}
 	c.faults = 1 + random.IntN(walkFaultsMax)
 	c.delaysAll = random.IntN(2) == 0

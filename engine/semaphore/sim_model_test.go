@@ -57,6 +57,11 @@ type modelRequest struct {
 
 	staysUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
 	omitsPlace bool          // The next call has no Arrival, like each poll of permitd run.
+
+	// listed is what a request with Any sends. Its Wants have the names at which it waits, and then the one that it
+	// holds. leftOut has the names that have had a reason to leave it out. See sim_any_test.go.
+	listed  []Want
+	leftOut map[string]bool
 }
 
 // modelLease is what the model knows of a lease.
@@ -93,8 +98,8 @@ func (r *modelRequest) wants(name string) bool {
 }
 
 func (r *modelRequest) String() string {
-	return fmt.Sprintf("{%s %v of %s, cost %v, rank %v, wait %v, stay %v, key %q, group %q}",
-		r.ID, r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Stay, r.Key, r.Supersede)
+	return fmt.Sprintf("{%s %s%v of %s, cost %v, rank %v, wait %v, stay %v, key %q, group %q}",
+		r.ID, textIf(r.Any, "any of "), r.Wants, r.tenant(), r.Cost, r.rank(), r.Wait, r.Stay, r.Key, r.Supersede)
 }
 
 func (b *book) closed() bool { return b.Paused || len(b.LimitsOrNone().DisabledSlots) == b.Limit }
@@ -168,6 +173,7 @@ func (m *model) handleEvents() {
 	m.markUncertainBalances()
 	m.dropCooled()
 	m.dropGonePollers()
+	m.followLeftOutNames()
 	for _, e := range takeAudited(m, m.state, m.records) {
 		m.handle(e)
 	}
@@ -314,6 +320,8 @@ func (m *model) reserveIfPromoted(r *modelRequest) {
 // mayFail reports whether the manual allows this error for r.
 func (m *model) mayFail(r *modelRequest, err error) bool {
 	switch {
+	case r.Any && !errors.Is(err, ErrSuperseded):
+		return !slices.ContainsFunc(r.Wants, func(w Want) bool { return !m.mayLeaveOut(r, w) })
 	case errors.Is(err, ErrSuperseded):
 		return r.Supersede != ""
 	case errors.Is(err, ErrUnknownSemaphore), errors.Is(err, ErrTooMany):
@@ -404,7 +412,7 @@ func (m *model) fits(r *modelRequest) bool {
 
 // oldest returns the first waiter of semaphores that are open and have no shares, or nil.
 func (m *model) oldest() *modelRequest {
-	for _, r := range m.waiting {
+	for _, r := range m.queue() {
 		if !m.anySemaphore(r, func(_ Want, b *book) bool { return b.closed() || b.ShareBy != "" }) {
 			return r
 		}
@@ -425,6 +433,7 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if r == nil {
 		m.Fatalf("got %+v, want no grant that nobody asked for", l)
 	}
+	m.checkChoice(r, &l)
 	if betweenPolls := r.staysUntil > 0; l.Uncollected != betweenPolls {
 		m.Fatalf("%v got %+v, want Uncollected to be %v", r, l, betweenPolls)
 	}
@@ -600,8 +609,8 @@ func (m *model) checkSlots(b *book, r *modelRequest, p Permits) {
 
 // checkNobodyIsOvertaken checks that no older waiter needs only semaphores that r was granted.
 func (m *model) checkNobodyIsOvertaken(r *modelRequest) {
-	for _, older := range m.waiting {
-		if older.rank() >= r.rank() || older == m.arriving {
+	for _, older := range m.queue() {
+		if older.rank() >= r.rank() || (m.arriving != nil && older.ID == m.arriving.ID) {
 			continue
 		}
 		if older.SupersedeHolders { // It is passed over while the holders stop.
@@ -638,8 +647,8 @@ func (m *model) checkNothingIdles() {
 	if r := m.oldest(); r != nil && m.fits(r) {
 		m.Fatalf("the oldest waiter fits: %v", r)
 	}
-	if i := slices.IndexFunc(m.waiting, m.unservable); i >= 0 {
-		m.Fatalf("%v waits in vain", m.waiting[i])
+	if i := slices.IndexFunc(m.queue(), m.unservable); i >= 0 {
+		m.Fatalf("%v waits in vain", m.queue()[i])
 	}
 	mayBeBlocked := func(r *modelRequest) bool { return len(r.Wants) > 1 || !m.fits(r) }
 	for _, b := range m.books {
@@ -653,7 +662,7 @@ func (m *model) checkNothingIdles() {
 // heads returns the first waiter of a semaphore, or that of each share which is not at a limit of its own.
 func (m *model) heads(b *book) (heads []*modelRequest) {
 	seen := map[string]bool{}
-	for _, r := range m.waiting {
+	for _, r := range m.queue() {
 		switch {
 		case !r.wants(b.name) || seen[r.tenant()]:
 		case b.ShareBy == "":

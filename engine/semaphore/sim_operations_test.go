@@ -44,6 +44,10 @@ func (g *generator) drawRequest() *modelRequest {
 		r.TTL = pick(g.random, time.Second, 5*time.Second, Never)
 	}
 	switch {
+	case count > 1 && g.drawFeature("any", 2):
+		r.Any = true
+		r.listed = r.Wants
+		r.leftOut = map[string]bool{}
 	case g.drawFeature("consume", 5):
 		r.Consume = true
 	case g.drawFeature("all_free", 10) && !g.hasPolicies():
@@ -86,6 +90,9 @@ func (g *generator) acquire() {
 // sendAcquire puts a request in the model's queue, sends it to the state, and checks the answers. It reports whether
 // the state had the policy weigh the request.
 func (g *generator) sendAcquire(r *modelRequest) (weighed bool) {
+	if r.Any {
+		r.Wants = r.listed
+	}
 	g.logStep("acquire %v", r)
 	r.staysUntil = 0
 	g.enqueue(r)

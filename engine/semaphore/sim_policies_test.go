@@ -59,9 +59,15 @@ func (r *modelRequest) afterPolicy() Acquire {
 
 // call passes r to the state as the leader does, and reports whether the state had the policy weigh it.
 func (g *generator) call(r *modelRequest) (weighed bool) {
-	before, after := r.beforePolicy(), r.afterPolicy()
+	sent := r.asSent()
+	before, after := sent.beforePolicy(), sent.afterPolicy()
 	r.omitsPlace = false
-	if r.asked != nil && !g.anySemaphore(r, func(_ Want, b *book) bool { return b.Policy.Name != "" }) {
+	meetsPolicy := g.anySemaphore(sent, func(_ Want, b *book) bool { return b.Policy.Name != "" })
+	if r.Any {
+		meetsPolicy = !g.anySemaphore(sent, func(_ Want, b *book) bool { return b.Policy.Name == "" })
+		after = withDecisions(before, after)
+	}
+	if r.asked != nil && !meetsPolicy {
 		before = after // The model knows only one decision for r, so it must hold where no policy is bound too.
 	}
 	weighed = g.state.Acquire(g.now, before)

@@ -218,7 +218,7 @@ func (g *generator) collect(l *modelLease) {
 	l.frozen = slices.ContainsFunc(l.Permits, func(p Permits) bool { return g.books[p.Semaphore].freezes(p) })
 	if l.frozen {
 		r.promotedAt = 0 // A promotion is good for one grant.
-		g.sendPoll(r, l.inherited /* mayWeigh */)
+		g.sendPoll(r, l.inherited || r.Any /* mayWeigh */)
 	} else {
 		g.logStep("%s collects %s", r.ID, l.ID)
 		r.staysUntil = 0
@@ -301,6 +301,9 @@ func (m *model) checkPollRefusal(r *modelRequest, got *Refusal) {
 // checkWaiter compares what an operator sees of the poller r with the model.
 func (m *model) checkWaiter(r *modelRequest) {
 	got, _ := m.state.Waiter(m.now, r.ID)
+	if r.Any && len(got.Wants) == 1 {
+		r = r.at(got.Wants[0].Semaphore)
+	}
 	hasWeights := slices.EqualFunc(got.Wants, r.Wants, func(got, want Want) bool { return got.Weight == want.Permits })
 	if !hasWeights || got.Priority != r.Priority || !maps.Equal(got.Cost, r.Cost) {
 		m.Fatalf("%v waits as %+v, want its weights, its cost and the priority %d", r, got, r.Priority)

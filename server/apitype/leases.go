@@ -75,6 +75,8 @@ type WaiterInfo struct {
 	Ahead int `json:"ahead"`
 	// How many permits the request asks for, for each semaphore.
 	Permits map[string]int `json:"permits"`
+	// True if the request takes only one of the semaphores in `permits`. It waits in the queue of each.
+	Any bool `json:"any,omitempty"`
 	// The holder's name, as lists and logs show it.
 	Holder string `json:"holder"`
 	// The user who asked, which is the name of the request's token.

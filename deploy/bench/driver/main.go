@@ -24,6 +24,7 @@ func main() {
 	callers := flag.Int("callers", 100, "goroutines")
 	connections := flag.Int("connections", 1, "clients that the callers share")
 	text := flag.String("request", `{"Limit":1}`, "a client.Request as JSON")
+	names := flag.Int("names", 1, "semaphores that each caller lists")
 	flag.Parse()
 	var request client.Request
 	check(json.Unmarshal([]byte(*text), &request))
@@ -43,7 +44,8 @@ func main() {
 		end := began.Add(time.Duration(millis) * time.Millisecond)
 		var work sync.WaitGroup
 		for i := range took {
-			work.Go(func() { took[i] = pairs(clients[i%len(clients)], "bench"+strconv.Itoa(i), request, end) })
+			name := "bench" + strconv.Itoa(i)
+			work.Go(func() { took[i] = pairs(clients[i%len(clients)], name, withNames(request, name, *names), end) })
 		}
 		work.Wait()
 		seconds := time.Since(began).Seconds()
@@ -51,6 +53,17 @@ func main() {
 		slices.Sort(all)
 		fmt.Println(len(all), seconds, all[len(all)/2].Nanoseconds())
 	}
+}
+
+// withNames returns r with further semaphores, so that it lists count of them together with name.
+func withNames(r client.Request, name string, count int) client.Request {
+	if count > 1 {
+		r.Also = map[string]int{}
+	}
+	for i := 1; i < count; i++ {
+		r.Also[name+"/"+strconv.Itoa(i)] = 1
+	}
+	return r
 }
 
 // pairs acquires and releases until end, at least once, and returns how long each pair of the two took.

@@ -145,13 +145,21 @@ func (pr *Presenter) DetailedSemaphoreOf(found *engine.Semaphore) Semaphore {
 	return v
 }
 
-// TextLine is like MessageOf, but for scripts: one word and its value.
-func (pr *Presenter) TextLine(e *engine.Event) string {
+// GrantText is a grant for scripts: the lease string, and for a request with any also a space and the semaphore.
+func GrantText(l *engine.Lease, withAny bool) string {
+	if withAny {
+		return l.Secret + " " + l.Permits[0].Semaphore
+	}
+	return l.Secret
+}
+
+// TextLine is like MessageOf, but for scripts: one word and its value. withAny says that the request has any.
+func (pr *Presenter) TextLine(e *engine.Event, withAny bool) string {
 	switch {
 	case e.Waiting != nil:
 		return fmt.Sprintf("waiting %d\n", e.Waiting.Ahead)
 	case e.Granted != nil:
-		return fmt.Sprintf("granted %s\n", e.Granted.Secret)
+		return fmt.Sprintf("granted %s\n", GrantText(e.Granted, withAny))
 	case e.Revoked != nil:
 		return fmt.Sprintf("revoked %d\n", e.Revoked.Validity.Milliseconds())
 	case e.Renewed != nil && e.Renewed.Final:

@@ -33,6 +33,15 @@ func wantsText(wants []engine.Want) string {
 	return listText(names)
 }
 
+// alternativesText writes "pixel", or "pixel or 2 permits of galaxy".
+func alternativesText(wants []engine.Want) string {
+	names := make([]string, len(wants))
+	for i := range wants {
+		names[i] = wantsText(wants[i : i+1])
+	}
+	return strings.Join(names, " or ")
+}
+
 // freeText writes "All 4 are free" or "1 of 4 is free", and names the semaphore if the request has several.
 func (f *finding) freeText() string {
 	free, limit := f.sem.Status.Available, f.sem.Definition.Limit
