@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -46,12 +47,16 @@ func tunnelTo(t *testing.T, l *link, refusal *atomic.Int64) *url.URL {
 	})))
 }
 
-// proxyEnvironment makes each runtime use a proxy.
+// proxyEnvironment makes each runtime use a proxy. Node needs the package undici, because NODE_USE_ENV_PROXY
+// sends no CONNECT for a server without TLS.
 func proxyEnvironment(proxy *url.URL) []string {
+	undici := must(filepath.Abs("../../clients/.venv/node_modules/undici/index.js"))
+	setUp := fmt.Sprintf(`import {ProxyAgent, setGlobalDispatcher} from "file://%s"
+		setGlobalDispatcher(new ProxyAgent({uri: "%s", proxyTunnel: true}))`, undici, proxy)
 	return []string{
 		"http_proxy=" + proxy.String(),
 		"JAVA_TOOL_OPTIONS=-Dhttp.proxyHost=" + proxy.Hostname() + " -Dhttp.proxyPort=" + proxy.Port(),
-		"NODE_USE_ENV_PROXY=1",
+		"NODE_OPTIONS=--import=data:text/javascript," + url.PathEscape(setUp),
 	}
 }
 
