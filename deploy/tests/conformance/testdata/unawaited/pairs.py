@@ -3,6 +3,7 @@
 import asyncio
 import multiprocessing
 import sys
+import threading
 
 import permitd
 
@@ -24,7 +25,10 @@ async def in_other_thread() -> None:
     client = permitd.AsyncClient()
     for _ in range(2):
         lease = await client.acquire("gpu", limit=1, wait=0, ttl="1h")
-        await asyncio.to_thread(lease.release_nowait)
+        # The loop gets no turn before the next acquire, as after an asyncio.to_thread that ends quickly.
+        thread = threading.Thread(target=lease.release_nowait)
+        thread.start()
+        thread.join()
 
 
 match sys.argv[1]:
