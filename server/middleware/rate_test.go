@@ -11,6 +11,7 @@ import (
 func TestARateIsRefusedUnlessTheLimiterHasOneSemaphore(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		"cannot be combined with a limit or a rate": {NameBy: "path"},
+		"Any must be false":                         {Request: client.Request{Any: true}},
 		"Peek and Refill must be false":             {Request: client.Request{Peek: true}},
 		"Rate is for one semaphore":                 {Request: client.Request{Also: map[string]int{"db": 1}}},
 	} {

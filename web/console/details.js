@@ -88,7 +88,7 @@ export function FoundWaiters({q}) {
   return waiters.length > 0 && html`<section class="found" aria-label="Waiters"><h2>Waiters</h2>
     ${waiters.map(w => html`<p key=${w.id}>
       <button class="link" aria-haspopup="dialog" onClick=${() => showWaiter({...w, id: w.first_id ?? w.id}, Object.keys(w.permits)[0])}>
-        <${Name} of=${w.holder} /></button> has waited ${span(w.waited_ms)} for ${Object.keys(w.permits).join(" and ")}.</p>`)}
+        <${Name} of=${w.holder} /></button> has waited ${span(w.waited_ms)} for ${Object.keys(w.permits).join(w.any ? " or " : " and ")}.</p>`)}
     ${answer.matches > waiters.length && html`<p>${count(answer.matches)} match. Type more of the holder, or the request's id.</p>`}</section>`
 }
 

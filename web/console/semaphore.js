@@ -289,6 +289,7 @@ const lineColumns = (name, numbered) => [
     cell: w => html`<${Opens} holder=${w.holder} onClick=${() => showWaiter(w, name)} />${badges(w)}
       ${w.away && html` <span class="shadow" title="The client is gone; its place is kept">away</span>`}
       ${w.stay_ms && html` <span class="shadow" title="The client asks from time to time, and is served in its turn">polls</span>`}
+      ${w.any && html` <span class="shadow" title=${`It takes only one of ${Object.keys(w.permits).join(", ")}, and waits at each`}>any</span>`}
       ${w.promoted && html` <span class="shadow" title="An operator has moved it to the front">promoted</span>`}`,
   },
   ...numbered ? [{title: "Place", cell: w => w.ahead + 1}] : [],

@@ -69,7 +69,7 @@ function actor({tell, append, read, describe}) {
     const write = () => work && (linger || lease.validity() > 0) && append(work, `${lease.slots[0]} ${lease.fence}\n`)
     write()
     const working = work && setInterval(write, 20)
-    tell({as, is: "granted", id: lease.id, slots: lease.slots, fence: lease.fence, slot_names: lease.slotNames, cost: lease.cost, budgets: lease.budgets,
+    tell({as, is: "granted", id: lease.id, semaphore: lease.semaphore, slots: lease.slots, fence: lease.fence, slot_names: lease.slotNames, cost: lease.cost, budgets: lease.budgets,
       over_limit: lease.overLimit})
     await new Promise(end => {
       Object.assign(asked[as], {lease, end})
@@ -92,6 +92,7 @@ function actor({tell, append, read, describe}) {
       if (clients[client] instanceof Error) throw clients[client]
       const options = {...request, supersedeHolders, releaseOnDisconnect, takeOver, signal: wait.signal, onWaiting}
       if (order.withhold) await withhold(clients[client], semaphore, options)
+      else if (order.any_of) await hold(await clients[client].acquireAny(order.any_of, options), order)
       else await hold(await clients[client].acquire(semaphore, options), order)
     } catch (error) {
       fail(as, error)

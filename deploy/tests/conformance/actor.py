@@ -58,6 +58,8 @@ class Job:
         client = clients[self.order["client"]]
         if isinstance(client, Exception):
             raise client
+        if "any_of" in self.order:
+            return client.acquire_any(self.order["any_of"], on_waiting=self.waiting, **self.order.get("request", {}))
         return getattr(client, self.order["do"])(self.order["semaphore"], on_waiting=self.waiting, **self.order.get("request", {}))
 
     def waiting(self, w):
@@ -70,7 +72,7 @@ class Job:
         self.lease = lease
         self.write()
         tell(self.name, "granted", id=lease.id, slots=lease.slots, fence=lease.fence, slot_names=lease.slot_names, cost=lease.cost,
-             budgets=budgets(lease), over_limit=lease.over_limit)
+             budgets=budgets(lease), over_limit=lease.over_limit, semaphore=lease.semaphore)
 
     def consumed(self, result):
         tell(self.name, "consumed", cost=result.cost, budgets=budgets(result), over_limit=result.over_limit)

@@ -182,7 +182,13 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 			<-ctx.Done()
 		}
 	}
-	lease, err := from.Acquire(ctx, j.Semaphore, r)
+	var lease *client.Lease
+	var err error
+	if j.AnyOf != nil {
+		lease, err = from.AcquireAny(ctx, j.AnyOf, r)
+	} else {
+		lease, err = from.Acquire(ctx, j.Semaphore, r)
+	}
 	if err != nil {
 		j.reportError("failed", err)
 		return
@@ -192,7 +198,7 @@ func (j *goJob) hold(ctx context.Context, from *client.Client) {
 	held := lease.Permits[0]
 	j.report(event{
 		Is: "granted", ID: lease.ID, Fence: lease.Fence, Slots: held.Slots, SlotNames: held.SlotNames,
-		Cost: held.Cost, Budgets: lease.Budgets, OverLimit: lease.OverLimit,
+		Cost: held.Cost, Budgets: lease.Budgets, OverLimit: lease.OverLimit, Semaphore: lease.Semaphore(),
 	})
 	if j.work(lease, lease.Context().Done()) && j.Linger {
 		j.report(event{Is: "stopping"})

@@ -24,6 +24,7 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -47,6 +48,7 @@ final class Actor {
             String token,
             String ca,
             String semaphore,
+            List<String> anyOf,
             Options request,
             String work,
             boolean linger,
@@ -219,9 +221,10 @@ final class Actor {
             if (order.withhold) {
                 withhold(client.join().semaphore(order.semaphore));
             }
-            try (Lease held = client.join()
-                    .semaphore(order.semaphore)
-                    .acquire(request(order.request).onWaiting(this::waiting))) {
+            Request request = request(order.request).onWaiting(this::waiting);
+            try (Lease held = order.anyOf == null
+                    ? client.join().semaphore(order.semaphore).acquire(request)
+                    : client.join().acquireAny(order.anyOf, request)) {
                 lease = held;
                 work();
             }
@@ -271,6 +274,8 @@ final class Actor {
                 Map.of(
                         "id",
                         lease.id(),
+                        "semaphore",
+                        lease.semaphore(),
                         "fence",
                         lease.fence(),
                         "slots",

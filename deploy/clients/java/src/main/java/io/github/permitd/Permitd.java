@@ -2,9 +2,11 @@ package io.github.permitd;
 
 import java.nio.file.Path;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import javax.net.ssl.SSLContext;
 
 /**
@@ -54,6 +56,29 @@ public final class Permitd implements AutoCloseable {
     /** Returns a handle for the semaphore of this name. It sends no request. */
     public RemoteSemaphore semaphore(String name) {
         return new RemoteSemaphore(Objects.requireNonNull(name, "name"), channel, rest, warnings);
+    }
+
+    /**
+     * Waits for a lease of exactly one of up to 16 semaphores: the first that can serve the request.
+     * {@link Lease#semaphore} says which. At each name, the request means what it would for that name alone.
+     *
+     * @throws IllegalArgumentException if the list is empty, or the request cannot be sent
+     * @throws PermitdException in an outage or if refused, with the kind no_permit when the wait is over
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public Lease acquireAny(List<String> semaphores, Request request) throws InterruptedException {
+        Request forAny = request.forAnyOf(semaphores);
+        return semaphore(semaphores.getFirst()).acquire(forAny);
+    }
+
+    /**
+     * {@link #acquireAny} without blocking.
+     *
+     * @throws IllegalArgumentException if the list is empty, or the request cannot be sent
+     */
+    public CompletableFuture<Lease> acquireAnyAsync(List<String> semaphores, Request request) {
+        Request forAny = request.forAnyOf(semaphores);
+        return semaphore(semaphores.getFirst()).acquireAsync(forAny);
     }
 
     /**

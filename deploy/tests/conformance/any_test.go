@@ -1,0 +1,52 @@
+package conformance
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
+)
+
+// acquireAny asks for a lease of any one of the semaphores.
+func (a *actor) acquireAny(from string, r request, semaphores ...string) *ask {
+	return a.ask(order{Do: "acquire", Client: from, AnyOf: semaphores, Request: r})
+}
+
+// The lease comes from the second name, so a library that looked at the first would have the wrong slots.
+func takeAnyOne(t *testing.T, a *actor) {
+	if *useRelease {
+		t.Skip("the last release does not know any")
+	}
+	s := start(t, "--data", ":memory:")
+	must(s.Acquire(t.Context(), "pixel", client.Request{Limit: 1}))
+	must(s.Put(t.Context(), "galaxy", client.Definition{Limit: 1, Limits: &client.Limits{Slots: []string{"s24"}}}, 0))
+	holder := must(s.Acquire(t.Context(), "galaxy", client.Request{}))
+	a.connect("anna", s.url, "")
+	k := a.acquireAny("anna", request{}, "pixel", "galaxy")
+	k.expect("waiting")
+
+	testenv.NoError(t, holder.Release())
+
+	if e := k.expect("granted"); e.Semaphore != "galaxy" || !slices.Equal(e.SlotNames, []string{"s24"}) {
+		t.Errorf("got %+v, want the slot s24 of galaxy", e)
+	}
+	s.await("pixel", 1, 0)
+	k.release()
+	s.await("galaxy", 0, 0)
+	if e := a.acquireAny("anna", request{}, "galaxy").expect("granted"); e.Semaphore != "galaxy" {
+		t.Errorf("got %+v for a list of one name, want galaxy", e)
+	}
+}
+
+func withholdAnyFromOldServer(t *testing.T, a *actor) {
+	url := oldServer(t, func() []string { return requiredFeatures })
+	a.connect(url, url, "")
+
+	e := a.acquireAny(url, request{}, "pixel", "galaxy").failsAs("upgrade_required")
+
+	if !strings.Contains(e.Detail, "lacks the feature any") {
+		t.Errorf("got %+v, want the missing feature", e)
+	}
+}
