@@ -52,8 +52,8 @@ func (e *Engine) UpdateTemplate(
 	return r.stored, r.created, err
 }
 
-// Pause pauses a semaphore, or resumes it if paused is false, and returns it as it was before and is afterwards. A
-// semaphore of a template keeps following that template, as with SetPausedWith. Any other semaphore becomes declared.
+// Pause pauses a semaphore, or resumes it if paused is false, and returns it as it was before and is afterwards. That
+// declares nothing: the semaphore keeps following its template or its callers, as with SetPausedWith.
 func (e *Engine) Pause(
 	ctx context.Context, name string, paused bool, reason string, c Condition, by string,
 ) (before, after Semaphore, err error) {
@@ -76,8 +76,8 @@ func (e *Engine) pause(
 		if skipIfSame && before.Definition.Paused == paused {
 			return change{before, before}, lookupErr
 		}
-		after, followsTemplate, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
-		if followsTemplate || err != nil {
+		after, isDone, err := l.state.SetPausedWith(now, time.Now(), name, paused, reason, c, by)
+		if isDone || err != nil {
 			return change{before, after}, err
 		}
 		if lookupErr != nil { // The semaphore does not exist, and Put would create it.
