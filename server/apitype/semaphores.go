@@ -10,10 +10,12 @@ type SlotStatus struct {
 	Disabled bool   `json:"disabled"`       // True if the slot was taken out of service.
 }
 
-// Named is what requests have added to an operator's definition.
+// Named is what requests have added to a semaphore's definition.
 type Named struct {
 	// The limit for the requests that name one.
 	Limit int `json:"limit,omitempty"`
+	// How many of the permits in use do not count against that limit, because their holders have named none.
+	Uncounted int `json:"uncounted,omitempty"`
 	// The rates for the requests that name one, as the field `rate` of a request takes them.
 	Rate string `json:"rate,omitempty" example:"10/1s;1000/1d"`
 }

@@ -127,18 +127,19 @@ func (f *finding) sayBudget() {
 	}
 }
 
-// sayFull says where the permits of a semaphore are. Call collectHolders first.
-func (f *finding) sayFull() {
+// sayFull says where the permits of a semaphore are. leases is how many count against its limit.
+func (f *finding) sayFull(leases int) {
 	d, st := &f.sem.Definition, &f.sem.Status
+	inUse, cooling := st.Counted()
 	if len(f.Holders) > 0 {
-		f.say("%s (%d of %d) is held by %s.", f.Semaphore, st.InUse, d.Limit, f.holdersText(st.Leases))
+		f.say("%s (%d of %d) is held by %s.", f.Semaphore, inUse, d.Limit, f.holdersText(leases))
 	}
 	if st.OverCommitted > 0 {
 		f.say("The limit was lowered, and nothing is granted until the use fits.")
 	}
-	if st.Cooling > 0 {
+	if cooling > 0 {
 		f.say("%s released, but min_hold keeps each permit of %s taken for %s after its grant.",
-			countText(st.Cooling, "permit was", "permits were"), f.Semaphore, durationText(d.MinHold))
+			countText(cooling, "permit was", "permits were"), f.Semaphore, durationText(d.MinHold))
 	}
 	if disabled := d.Limit - d.EnabledSlots(); disabled > 0 {
 		f.say("%s disabled.", countText(disabled, "slot is", "slots are"))

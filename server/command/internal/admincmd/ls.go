@@ -71,8 +71,12 @@ func semaphoreRow(s *client.Semaphore, forPeople bool) []string {
 	if forPeople && hasBudgets && s.Definition.Limit == semaphore.LimitMax {
 		limit, free = "-", "-"
 	}
+	inUse := strconv.Itoa(s.Status.InUse)
+	if use := useOfAddedLimit(&s.Status); forPeople && use != "" {
+		inUse = use
+	}
 	return []string{
-		s.Name, limit, strconv.Itoa(s.Status.InUse), free, strconv.Itoa(s.Status.Waiting),
+		s.Name, limit, inUse, free, strconv.Itoa(s.Status.Waiting),
 		parse.FormatAge(cli.Millis(s.Status.OldestWaitMS)), state, rates, left,
 	}
 }
