@@ -39,13 +39,15 @@ func TestOverlappingUpdatesOfOneUserAreAllApplied(t *testing.T) {
 	})
 }
 
-func TestPauseDeclaresOnlyWhatFollowsNoTemplate(t *testing.T) {
+func TestAPauseDeclaresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := open(t, Config{})
 		testenv.NoError(t, errorOfPair(e.PutTemplate(t.Context(), "d/*", Definition{Limit: 1}, Condition{}, "ann")))
 		requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 
-		for name, wantDeclared := range map[string]bool{"db": true, "d/a": false} {
+		testenv.NoError(t, errorOfPair(e.Put(t.Context(), "gpu", Definition{Limit: 1}, Condition{}, "ann")))
+
+		for name, wantDeclared := range map[string]bool{"db": false, "d/a": false, "gpu": true} {
 			before, after, err := e.Pause(t.Context(), name, true, "repair", Condition{}, "ann")
 
 			testenv.NoError(t, err)

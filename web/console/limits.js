@@ -35,9 +35,13 @@ const listedRates = ({budgets = {}}) => Object.entries(budgets)
 /** @type {(definition: Semaphore["definition"], show?: (amount: number) => string) => string} such as 10/s; 1,000/24h */
 export const ratesText = (definition, show) => listedRates(definition).map(b => refills(b, show)).join("; ")
 
-/** @type {(status: Semaphore["status"]) => string} what requests have added to the operator's definition */
+/** @type {(status: Semaphore["status"]) => string} what requests have added to the definition */
 export const namedText = ({named: {limit, rate} = {}}) =>
   [limit && `the limit ${count(limit)}`, rate && `the rate ${rate}`].filter(Boolean).join(" and ")
+
+/** @type {(status: Semaphore["status"]) => string} the use of an added limit, unless all holders count against it */
+export const addedLimitUse = ({in_use, named: {limit, uncounted} = {}}) =>
+  uncounted ? `${count(in_use - uncounted)} of ${count(limit)}, and ${count(uncounted)} without a limit` : ""
 
 /**
  * refillOf names what a request waits for while a budget is short. The budget of a plain rate is called requests, a name that its user never chose.

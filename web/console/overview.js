@@ -3,7 +3,7 @@ import {useState} from "preact/hooks"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {inForce, limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
+import {addedLimitUse, inForce, limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit, limitMax} from "./rates.js"
@@ -28,6 +28,7 @@ const Rate = ({of}) => {
 function Use({of}) {
   const {definition, status} = of
   const show = definition.limit < limitMax ? count : compact
+  if (addedLimitUse(status)) return html`<span class="wraps">${addedLimitUse(status)}</span>`
   if (!isRateLimit(definition)) return html`<b>${show(status.in_use)}</b> of ${show(definition.limit)} used`
   const budget = lowestBudget(of)
   if (!budget) return html`<b>${count(status.in_use)}</b>`

@@ -4,7 +4,7 @@ import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {Budgets, inForce, limitOf, lowestBudget, NamedSlots, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
+import {addedLimitUse, Budgets, inForce, limitOf, lowestBudget, NamedSlots, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
 import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
@@ -86,6 +86,7 @@ function Current() {
       ...rateFacts(d),
       "Defined by": definedBy(s),
       "Named by requests": namedText(s.status),
+      "In use": addedLimitUse(s.status),
       Template: s.status.template && html`<a href=${link("", undefined, {template: s.status.template})}>${s.status.template}</a>`,
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: (!isRate || leases.length > 0) && words(d.ttl),
@@ -164,6 +165,7 @@ function Answer({of, leases}) {
   if (st.backoff_ms) return html`<b>Backing off</b> for <${Until} at=${told + st.backoff_ms} />, as a holder asked.${waiting}`
   if (st.disabled >= d.limit) return html`<b class="warn">All slots are disabled.</b>${waiting}`
   if (st.held_long) return html`<b>Held unusually long.</b>${waiting} The oldest holder is alive, but does not release.`
+  if (st.available === 0 && addedLimitUse(st)) return html`<b>Full</b> for the requests that name a limit.${waiting}`
   if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases} all=${leases.length === st.leases} />`
   if (st.throttled) {
     const cause = isListed(st.throttled) ? "the rate limit was reached" : `the budget ${st.throttled} was short`

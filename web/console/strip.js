@@ -16,7 +16,8 @@ const triangle = (x, y, h) => `M${x} ${y}h6l-6 ${h}z`
 const slash = (x, y, h) => `M${x} ${y + h}l6 -${h}`
 
 export function Strip({name, limit, status}) {
-  const {in_use, cooling, over_committed: over} = status
+  const {cooling, over_committed: over} = status
+  const in_use = status.in_use - (status.named?.uncounted ?? 0)
   const n = limit + over
   const held = in_use - over
   const rest = over ? `${count(over)} over the limit` : `${count(status.available)} free`

@@ -298,10 +298,12 @@ func TestAChangeThatDeclaresANameSaysSo(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRunAll(t, url, "acquire made --limit 1")
-	expectRun(t, 0, "made is declared now, so import --prune removes it", "", "pause", "made", "--url", url)
-	r := permitd(t, "", "resume", "made", "--url", url)
-	r.expectCode(t, "resume", 0)
-	r.expectSilence(t, "resume")
+	for _, command := range []string{"pause", "resume"} {
+		r := permitd(t, "", command, "made", "--url", url)
+		r.expectCode(t, command, 0)
+		r.expectSilence(t, command)
+	}
+	expectRun(t, 0, "made is declared now, so import --prune removes it", "", "resize", "made", "2", "--url", url)
 }
 
 func TestAnImportWarnsOfWhatItDoesToATemplatesPause(t *testing.T) {

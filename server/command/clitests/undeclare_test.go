@@ -34,6 +34,33 @@ func TestGetSaysWhoDefinesASemaphoreOnItsWayToAnOperatorAndBack(t *testing.T) {
 	s.expectOutput("get mail", "template     ma*\n", "!defined_by")
 }
 
+func TestAPauseLeavesASemaphoreToItsCallers(t *testing.T) {
+	s := newShell(t)
+	s.expectOutput("consume sms --rate 100/300d")
+	s.expectOutput("pause sms", "!warning")
+	s.expectOutput("resume sms", "!warning")
+	s.expectOutput("consume sms --rate 2/300d")
+
+	s.expectOutput("get sms", "defined_by   its callers\n", "requests=2/7200h", "!changed")
+	s.expectOutput("export", "!sms")
+	s.expectOutput("undeclare sms", "!warning")
+}
+
+func TestDisplaysCountOnlyTheHoldersOfAnAddedLimit(t *testing.T) {
+	s := newShell(t)
+	for range 3 {
+		s.expectOutput("acquire api --rate 1000/m --ttl 1h --holder bystander")
+	}
+	s.expectOutput("acquire api --limit 1 --ttl 1h --wait 0 --holder locker")
+
+	const use = "1 of 1, and 3 without a limit"
+	s.expectOnTerminal("ls", use)
+	s.expectOnTerminal("get api", use, "!named_use")
+	s.expectOutput("get api", "in_use       4\n", "named_use    "+use)
+	s.expectOutput("ls", "!"+use)
+	s.expectOutput("why api", "api (1 of 1) is held by locker", "!bystander")
+}
+
 func TestUndeclareRefusesWhatCallersCannotName(t *testing.T) {
 	s := newShell(t)
 	s.expectOutput("create api 2 --quota daily=9/day --ttl 1m")
