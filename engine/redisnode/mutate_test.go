@@ -207,12 +207,6 @@ var conditions = []condition{
 		"takes a part for an ID": "not string.find(ids, id, 1, true)",
 	}},
 
-	{"unused.lua", "large state", "cursor ~= '0'", map[string]string{
-		"removed":           "false",
-		"is never complete": "true",
-	}},
-	{"unused.lua", "key of use", "#found > 0", map[string]string{"removed": "false", "needs two keys": "#found > 2"}},
-
 	{"foreign.lua", "no hash", "type(length) ~= 'number'", map[string]string{"removed": "false"}},
 	{"foreign.lua", "record", "if value then", map[string]string{
 		"removed":       "if false then",
@@ -233,7 +227,7 @@ var conditions = []condition{
 
 // scriptTests are in the order in which they are tried: the quickest first.
 var scriptTests = []mutation.Suite{
-	{Dir: ".", Run: "TheReadScript|NeverUsed|ForeignKey"},
+	{Dir: ".", Run: "TheReadScript|ForeignKey"},
 	{Dir: ".", Run: "AreNodes/in_memory", Skip: "//(pages|large|256)"},
 	{Dir: ".", Run: "AReloadDoesNotEnd|ADeclaration|AnotherRun|ANodeKeeps|AMissingRight|ADisabled|AReportOnAnOlder"},
 	{Dir: ".", Run: "AreNodes/in_memory/(pages|large)"},

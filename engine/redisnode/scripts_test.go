@@ -41,7 +41,7 @@ func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	}
 }
 
-func TestAStateCountsAsNeverUsedOnlyIfNoKeyCanShowUse(t *testing.T) {
+func TestAStateCountsAsNeverUsedUntilItHasAFence(t *testing.T) {
 	server := redistest.Start(t)
 	const addKeys = "for i = 1, ARGV[1] do redis.call('HSET', KEYS[1], 'other/' .. i, i) end"
 	for _, c := range []struct {
@@ -50,14 +50,10 @@ func TestAStateCountsAsNeverUsedOnlyIfNoKeyCanShowUse(t *testing.T) {
 		want      bool
 	}{
 		{"leader", 0, true},
-		{"secret", 20, true},
-		{"rests", 0, true},
+		{"s/db", 0, true},
+		{"s/db", 5000, true},
 		{"fence", 0, false},
-		{"r/7", 20, false},
-		{"s/db", 0, false},
-		{"t/ci/*", 0, false},
-		{"policy/", 0, false},
-		{"leader", 5000, false}, // A state of this size is not searched.
+		{"fence", 5000, false},
 	} {
 		server.Do("FLUSHALL")
 		server.Do("HSET", "permitd:state", ".cluster", "a", c.key, "1")

@@ -30,7 +30,12 @@ func TestAServerWaitsForAnUnreadableOldStoreIfTheNewOneWasNeverUsed(t *testing.T
 	t.Parallel()
 	redis := redistest.Start(t)
 	tried, empty := redis.Addr, redis.Addr+"/1"
-	serveOnce(t, []string{"--redis", tried}, "health", "ls", "nodes")
+	declared := "templates: {ci/*: {limit: 1}}\nsemaphores:\n"
+	for i := range 200 {
+		declared += fmt.Sprintf("  db%d: {limit: 1, budgets: {tokens: {rate: 1000/day}}}\n", i)
+	}
+	serveOnce(t, []string{"--redis", tried, "--declare", testenv.TempFile(t, declared)},
+		"health", "ls", "nodes", "get db199", putTrial)
 	locked := t.TempDir()
 	serve(t, "--data", locked)
 	wrongLogin := "redis://nobody:secret@" + redis.Addr + "/2"
@@ -82,10 +87,9 @@ func TestEachKindOfUseLetsAServerStartWithoutTheOldStore(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)
 	for prefix, commands := range map[string][]string{
-		"semaphore": {"create db 1"},
-		"revision":  {"create db 1", "delete db --yes"},
-		"template":  {"template put ci/* 1"},
-		"policy":    {putTrial},
+		"lease":   {"acquire db --limit 1"},
+		"deleted": {"acquire db --limit 1", "delete db --yes --break"},
+		"consume": {"consume api --rate 10/s"},
 	} {
 		t.Run(prefix, func(t *testing.T) {
 			t.Parallel()
@@ -100,7 +104,7 @@ func TestAStartWithoutAMoveNamesBothStoresAndWhatTheOldOneShows(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)
 	old, next, empty := redis.Addr+"/1", redis.Addr+"/2", redis.Addr+"/3"
-	serveOnce(t, []string{"--redis", old}, "create db 1")
+	serveOnce(t, []string{"--redis", old}, "acquire db --limit 1")
 	mustRun(t, "move", "--redis", old, "--to-redis", next)
 	gone := testenv.Address(t)
 
@@ -132,8 +136,8 @@ func TestTheErrorForTwoClustersSaysWhichWasNeverUsed(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)
 	used, tried := redis.Addr+"/1", redis.Addr+"/2"
-	serveOnce(t, []string{"--redis", used}, "create db 1")
-	serveOnce(t, []string{"--redis", tried}, "ls")
+	serveOnce(t, []string{"--redis", used}, "acquire db --limit 1")
+	serveOnce(t, []string{"--redis", tried}, "create db 1")
 
 	expectStartRefused(t, used+", and the new one on "+tried+" (never used);", "--redis", tried, "--from-redis", used)
 	expectStartRefused(t, tried+" (never used), and the new one on "+used+";", "--redis", used, "--from-redis", tried)
@@ -194,7 +198,7 @@ func TestAFullNodeCanStayInTheListAndAnUnfinishedMoveToOneIsFinished(t *testing.
 func TestARedisAddressInPlaceOfADirectoryIsNotShown(t *testing.T) {
 	t.Parallel()
 	redis := redistest.Start(t)
-	serveOnce(t, []string{"--redis", redis.Addr}, "create db 1")
+	serveOnce(t, []string{"--redis", redis.Addr}, "acquire db --limit 1")
 	for _, address := range []string{
 		"redis://user:secret@" + redis.Addr,
 		"user:secret@" + redis.Addr,
