@@ -5,6 +5,7 @@ package textfile
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -37,11 +38,22 @@ func Decode(file []byte) (string, error) {
 	return strings.TrimLeft(text, "\ufeff"), nil
 }
 
-// PEM returns a file of certificates or keys in UTF-8, without a byte order mark. The package pem would skip the block
+// DropMarks removes the byte order marks at the start of lines, which remain where files were joined with cat. It is
+// for formats in which no line can begin with a user's text.
+func DropMarks(text string) string {
+	if !strings.Contains(text, "\ufeff") { // This saves the copy of a large file.
+		return text
+	}
+	return leadingMarks.ReplaceAllString(text, "$1")
+}
+
+var leadingMarks = regexp.MustCompile(`(^|[\r\n])\x{feff}+`)
+
+// PEM returns a file of certificates or keys in UTF-8, without byte order marks. The package pem would skip the block
 // behind such a mark. Unlike Decode, it refuses nothing, since the text between the blocks may have any encoding.
 func PEM(file []byte) []byte {
 	decoded, _, _ := transform.Bytes(encodings.BOMOverride(transform.Nop), file) // The decoder replaces what is invalid.
-	return decoded
+	return []byte(DropMarks(string(decoded)))
 }
 
 // Token reads a secret from a file, a flag or a variable, without the white space around it. Errors never show the

@@ -26,6 +26,7 @@ func savedForms(text string) map[string]string {
 		"UTF-16BE":          inUTF16(binary.BigEndian, "\ufeff"+text),
 		"a document marker": "--- " + text,
 		"a YAML comment":    text + "\n# It's ours.",
+		"joined files":      "\ufeff" + text + "\n\ufeff---\n\ufeff\ufefftemplates: {}",
 		"two documents":     text + "\n---\ntemplates: {}",
 	}
 }
