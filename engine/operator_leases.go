@@ -27,6 +27,7 @@ func (e *Engine) DeleteIf(ctx context.Context, name string, c Condition, breakin
 				}
 			}
 		}
+		defer l.forgetDeclared("semaphores/" + name)
 		return none, l.state.Delete(now, name, c, breaking)
 	})
 	return err
