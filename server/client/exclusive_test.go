@@ -141,16 +141,18 @@ func TestAnInterruptionThatCrossesTheGrantLeavesTheKeyFree(t *testing.T) {
 	})
 }
 
-func TestOnlyANormalReleaseKeepsTheKeyTaken(t *testing.T) {
+func TestOnlyFinishedWorkKeepsTheKeyTaken(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		end      func(l *client.Lease, cancel func())
 		wantFree bool
 	}{
-		"a release":           {func(*client.Lease, func()) {}, false},
-		"a cancel afterwards": {func(l *client.Lease, cancel func()) { _ = l.Release(); cancel() }, false},
-		"a cancel":            {func(_ *client.Lease, cancel func()) { cancel() }, true},
-		"a failure":           {func(l *client.Lease, _ func()) { l.MarkUnfinished() }, true},
+		"a release":               {func(*client.Lease, func()) {}, true},
+		"a success":               {func(l *client.Lease, _ func()) { l.MarkFinished() }, false},
+		"a success past a cancel": {func(l *client.Lease, cancel func()) { cancel(); l.MarkFinished() }, false},
+		"a mark that is too late": {func(l *client.Lease, _ func()) { _ = l.ReleaseAsync(); l.MarkFinished() }, true},
+		"a failure first":         {func(l *client.Lease, _ func()) { l.MarkUnfinished(); l.MarkFinished() }, true},
+		"a failure afterwards":    {func(l *client.Lease, _ func()) { l.MarkFinished(); l.MarkUnfinished() }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {

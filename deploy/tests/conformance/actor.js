@@ -65,6 +65,10 @@ function withhold(client, semaphore, options) {
 function actor({tell, append, read, describe}) {
   const fail = (as, error) => tell({as, is: "failed", kind: error.kind ?? error.name, unavailable: isUnavailable(error), detail: describe(error), budgets: error.budgets,
     held_by: error.held_by, fields: {...error}})
+  const releasePlainly = ({as}) => {
+    asked[as].lease.release().catch(() => {}) // holding reports the outcome.
+    asked[as].end()
+  }
   const hold = async (lease, {as, work, linger}) => {
     const write = () => work && (linger || lease.validity() > 0) && append(work, `${lease.slots[0]} ${lease.fence}\n`)
     write()
@@ -136,6 +140,11 @@ function actor({tell, append, read, describe}) {
       asked[as].lease.markUnfinished()
       asked[as].end()
     },
+    finish: ({as}) => {
+      asked[as].lease.markFinished()
+      releasePlainly({as})
+    },
+    release_plainly: releasePlainly,
     release: ({as}) => asked[as].end(),
     close: ({client, as}) => clients[client].close().then(() => tell({as, is: "closed"})),
     reset: async ({as}) => {

@@ -52,6 +52,7 @@ class Job:
     def __init__(self, order):
         self.order, self.name, self.linger = order, order["as"], order.get("linger")
         self.end = threading.Event()
+        self.releases_plainly = False
         asked[self.name] = self
 
     def call(self):
@@ -107,6 +108,8 @@ class Job:
                         tell(self.name, "stopping")
                         while not self.end.wait(0.02):
                             self.write()
+                if self.releases_plainly:
+                    lease.release()
             tell(self.name, "released")
         except Exception as error:
             self.failed(error)
@@ -130,6 +133,8 @@ class Job:
                     if self.linger and lease.lost:
                         tell(self.name, "stopping")
                         await work()
+                if self.releases_plainly:
+                    await lease.release()
             tell(self.name, "released")
         except (Exception, asyncio.CancelledError) as error:
             self.failed(error)
@@ -227,6 +232,11 @@ def obey(order, kind):
                 tell(order["as"], "failed", detail=str(error))
         case "fail":
             asked[order["as"]].lease.mark_unfinished()
+            asked[order["as"]].end.set()
+        case "finish" | "release_plainly":
+            if order["do"] == "finish":
+                asked[order["as"]].lease.mark_finished()
+            asked[order["as"]].releases_plainly = True
             asked[order["as"]].end.set()
         case "release":
             asked[order["as"]].end.set()

@@ -82,7 +82,11 @@ func goActor(in io.Reader, events io.Writer, base client.Config) {
 			lease := <-j.lease
 			lease.MarkUnfinished()
 			j.release()
-		case "release":
+		case "finish":
+			lease := <-j.lease
+			lease.MarkFinished()
+			j.release()
+		case "release", "release_plainly":
 			j.release()
 		case "close":
 			from.Close()

@@ -132,6 +132,7 @@ var commonScenarios = []scenario{
 	{"do not count as waiting after their wait", timed, leaveNoPlace},
 	{"wait for the holder of their key, and do not repeat its work", library | timed, waitForHolderOfKey},
 	{"repeat the work that the holder of their key did not finish", library | timed, repeatUnfinishedWork},
+	{"repeat the work after a plain release, and warn of that", native | library, repeatUnmarkedWork},
 	{"take the key of a disconnected holder over, even without a wait", library | timed, takeOverAfterDisconnect},
 	{"take a key over immediately if they ask for that", library, takeOverOnRequest},
 	{"retry with the key of a call that has timed out", library | timed, retryWithSameKey},

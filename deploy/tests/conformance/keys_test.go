@@ -38,9 +38,29 @@ func waitForHolderOfKey(t *testing.T, a *actor) {
 			t.Errorf("with the wait %s: got an outage, want a refusal", wait)
 		}
 	}
-	first.release()
+	a.order(order{Do: "finish", As: first.as})
+	first.expect("released")
 
 	second.failsAs("lease_released")
+}
+
+// A queue delivers one message four times. The first two jobs throw, and their clean-up releases the lease. The third
+// succeeds, so only the fourth worker may acknowledge the message without running it.
+func repeatUnmarkedWork(t *testing.T, a *actor) {
+	s := start(t, "--data", ":memory:")
+	a.connect("anna", s.url, "")
+	for _, end := range []string{"release_plainly", "release_plainly", "finish"} {
+		delivery := a.request("anna", "gpu", keyedJob)
+		delivery.expect("granted")
+		a.order(order{Do: end, As: delivery.as})
+		delivery.expect("released")
+	}
+
+	a.request("anna", "gpu", keyedJob).failsAs("lease_released")
+
+	testenv.Await(t, "the client has warned once", func() (string, bool) {
+		return a.logged(), strings.Count(a.logged(), "was released without a mark") == 1
+	})
 }
 
 // The first worker fails, and the client of the second is closed while it works. The third finishes.

@@ -189,11 +189,25 @@ const cases = {
     await assert.rejects(permits.holding("gpu", job, () => JSON.parse("{")), SyntaxError)
     const caller = new AbortController()
     await permits.holding("gpu", {...job, signal: caller.signal}, () => caller.abort())
-    const finished = await permits.acquire("gpu", job)
-    finished.signal.onabort = () => finished.release() // The release aborts the signal, which is no interruption.
-    await finished.release()
+    await permits.holding("gpu", job, lease => lease.markUnfinished())
+    await permits.holding("gpu", job, () => {})
 
     await assert.rejects(permits.acquire("gpu", job), {kind: "lease_released"})
+  },
+
+  async testWorkThatOutlastsATimeoutOrIsMarkedKeepsItsKey() {
+    const timer = new AbortController()
+    const caller = new AbortController()
+    await permits.holding("gpu", {limit: 1, key: "long", signal: timer.signal}, () => {
+      timer.abort(new DOMException("as from AbortSignal.timeout", "TimeoutError"))
+    })
+    await assert.rejects(permits.holding("gpu", {limit: 1, key: "marked", signal: caller.signal}, lease => {
+      caller.abort()
+      lease.markFinished()
+      JSON.parse("{")
+    }), SyntaxError)
+
+    for (const key of ["long", "marked"]) await assert.rejects(permits.acquire("gpu", {limit: 1, key}), {kind: "lease_released"})
   },
 
   async testAReleaseAtTheLossLeavesTheLeaseToItsNewHolder() {
@@ -204,6 +218,7 @@ const cases = {
     await aborted
     await assert.rejects(first.release(), {reason: "moved"})
     await assert.rejects(permits.acquire("gpu", {wait: 0}), {kind: "no_permit"})
+    second.markFinished()
     await second.release()
   },
 

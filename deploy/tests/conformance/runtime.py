@@ -886,6 +886,7 @@ def test_a_cell_that_runs_again_takes_its_own_key_over() -> None:
     with check.assertRaisesRegex(permitd.Problem, "key_in_use"):
         in_thread(lambda: permits.acquire("gpu", limit=1, key="job", wait=0))
     check.assertEqual(held_ids(), {third.id})
+    third.mark_finished()
     third.release()
 
 
@@ -909,6 +910,7 @@ def test_a_thread_does_not_take_over_a_key_that_it_has_handed_to_another() -> No
 
     check.assertRaisesRegex(permitd.Problem, "key_in_use", acquire)
 
+    lease.mark_finished()
     lease.release()
 
 
@@ -941,10 +943,22 @@ async def test_a_block_that_fails_or_is_cancelled_frees_its_key() -> None:
     with check.assertRaises(asyncio.CancelledError):
         async with async_permits.acquire("gpu", **job):
             raise asyncio.CancelledError
+    with permits.acquire("gpu", **job) as lease:
+        lease.mark_unfinished()
+        lease.mark_finished()
     with permits.acquire("gpu", **job):
         pass
 
     check.assertRaisesRegex(permitd.Problem, "lease_released", permits.acquire, "gpu", **job)
+
+
+def test_an_exception_after_mark_finished_leaves_the_key_taken() -> None:
+    acquire = functools.partial(permits.acquire, "gpu", limit=1, key="job")
+    with check.assertRaises(ValueError), acquire() as lease:
+        lease.mark_finished()
+        raise ValueError
+
+    check.assertRaisesRegex(permitd.Problem, "lease_released", acquire)
 
 
 # In the next two cases, the key would get lease_released unless the grant was undone.
@@ -952,7 +966,8 @@ def test_an_interrupt_at_the_grant_undoes_it() -> None:
     with mock.patch("permitd._client.Lease", side_effect=KeyboardInterrupt):
         check.assertRaises(KeyboardInterrupt, permits.acquire, "gpu", limit=1, key="job")
     check.assertFalse(is_taken("gpu"))
-    permits.acquire("gpu", limit=1, key="job").release()
+    with permits.acquire("gpu", limit=1, key="job"):
+        pass
 
 
 async def test_a_close_at_the_grant_undoes_it() -> None:
@@ -961,7 +976,8 @@ async def test_a_close_at_the_grant_undoes_it() -> None:
     await async_permits.close()
     check.assertRaisesRegex(RuntimeError, "closed", call.send, None)
     check.assertFalse(is_taken("gpu"))
-    permits.acquire("gpu", limit=1, key="job").release()
+    with permits.acquire("gpu", limit=1, key="job"):
+        pass
 
 
 def test_a_wrong_argument_is_refused_and_a_needless_one_is_not_logged() -> None:

@@ -11,6 +11,7 @@ class Token:
     def __init__(self, token: str | None, file: str | None = None) -> None:
         self._last = _read(Path(file)) if file else _checked(token or "")
         self._file = Path(file).absolute() if file and Path(file).is_file() else None  # reading a pipe again could block
+        self.source = file
 
     def current(self) -> str:
         """The token that the file has now, or the last one if the file is unreadable, invalid or empty."""

@@ -127,7 +127,11 @@ final class Actor {
                 job.lease.markUnfinished();
                 job.release.countDown();
             }
-            case "release" -> job.release.countDown();
+            case "finish" -> {
+                job.lease.markFinished();
+                job.release.countDown();
+            }
+            case "release", "release_plainly" -> job.release.countDown();
             case "shrink" -> new Thread(() -> job.shrink(order.count)).start();
             case "settle" -> {
                 orEmpty(order.used).forEach(job.lease::settle);

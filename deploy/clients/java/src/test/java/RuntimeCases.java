@@ -28,6 +28,7 @@ import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
@@ -78,7 +79,8 @@ final class RuntimeCases {
         aLossIsSignalledAndThrown();
         onLostIsDoneOnceTheLeaseIsLost();
         aCallerOfOnLostSilencesNoOther();
-        anInterruptedHolderFreesItsKey();
+        anInterruptedHolderKeepsTheKeyOfFinishedWork();
+        noCallNeedsTheCommonPool();
         aCallbackCannotEndTheLeaseOfTheNextHolder();
         aHugeResponseIsCutOff();
         exceptionsCanBeMadeInTests();
@@ -460,18 +462,38 @@ final class RuntimeCases {
         }
     }
 
-    static void anInterruptedHolderFreesItsKey() throws Exception {
+    static void anInterruptedHolderKeepsTheKeyOfFinishedWork() throws Exception {
         RemoteSemaphore s = declare("interruptedholder", 1);
         Request job = ONE.key("interrupted holder");
         Lease interrupted = s.acquire(job);
+        interrupted.markFinished();
         Thread.currentThread().interrupt();
         interrupted.close();
         assert Thread.interrupted() : "got the interrupt cleared, want it kept";
 
-        s.acquire(job).close();
-
         String kind = thrown(PermitdException.class, () -> s.acquire(job)).kind();
         assert kind.equals("lease_released") : "got " + kind + ", want lease_released";
+    }
+
+    /** All threads of the pool sleep, and more tasks wait behind them. The second client finds no server. */
+    static void noCallNeedsTheCommonPool() throws Exception {
+        var gate = new java.util.concurrent.Semaphore(0);
+        int tasks = ForkJoinPool.getCommonPoolParallelism() + 100;
+        for (int i = 0; i < tasks; i++) {
+            CompletableFuture.runAsync(gate::acquireUninterruptibly);
+        }
+        try (Permitd client = connect(URL);
+                Permitd misled = connect(URL + "/wrong")) {
+            RemoteSemaphore s = client.semaphore("commonpool");
+            assert s.trySetPermits(1) : "got an existing semaphore, want a new one";
+            s.acquire(ONE.timeout(LONG)).close();
+            String refusal = thrown(
+                            PermitdException.class, () -> misled.semaphore("x").acquire(ONE.timeout(LONG)))
+                    .detail();
+            assert refusal.contains("404") : "got " + refusal + ", want the status of the handshake";
+        } finally {
+            gate.release(tasks);
+        }
     }
 
     static void aCallbackCannotEndTheLeaseOfTheNextHolder() throws Exception {

@@ -17,11 +17,16 @@ final class Token {
     /** The file to read again, or null. */
     private final Path file;
 
+    /** The token's file even if that is a pipe, or null. */
+    private final Path source;
+
     private volatile String last;
 
-    private Token(String token, Path file) {
+    private Token(String token, Path source) {
         this.last = token;
-        this.file = file;
+        this.source = source;
+        // Reading a pipe again could block.
+        this.file = source != null && Files.isRegularFile(source) ? source : null;
     }
 
     static Token of(String token) {
@@ -30,8 +35,7 @@ final class Token {
 
     static Token in(Path file) {
         try {
-            // Reading a pipe again could block.
-            return new Token(read(file), Files.isRegularFile(file) ? file : null);
+            return new Token(read(file), file);
         } catch (IOException e) {
             throw new IllegalArgumentException("cannot read PERMITD_TOKEN_FILE: " + e, e);
         }
@@ -48,6 +52,12 @@ final class Token {
         } catch (IOException | IllegalArgumentException beingReplaced) {
             return last;
         }
+    }
+
+    /** Returns the error, or a refusal that names the token's file if that has had no token so far. */
+    PermitdException blameEmptyFile(PermitdException error) {
+        boolean isCause = error.kind().equals("unauthenticated") && source != null && last.isEmpty();
+        return isCause ? error.withDetail("the token file " + source + " is empty") : error;
     }
 
     /** Deleting the NULs and the byte order mark also makes an ASCII token in UTF-16 readable. */
