@@ -1,12 +1,14 @@
 package clitests
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
@@ -124,6 +126,87 @@ func TestKillingAReaderOfASuccessfulCommandExitsWith74(t *testing.T) {
 	j.expectNothingLeft(url)
 }
 
+// slowDump writes 20 lines a second until the test has written "finish", and then 1,000 more. Here time itself is
+// tested: run waits only while the file grows within 2 s.
+const slowDump = `{ until [ -e finish ] || [ ! -e worker ]; do echo line; sleep 0.05; done; seq 1000; }`
+
+// awaitLines waits until a file has at least so many lines.
+func (j testJob) awaitLines(name string, want int) {
+	j.t.Helper()
+	testenv.Await(j.t, name+" has grown", func() (int, bool) {
+		text, _ := os.ReadFile(filepath.Join(j.Dir, name)) // A missing file has no lines.
+		got := strings.Count(string(text), "\n")
+		return got, got >= want
+	})
+}
+
+func TestADumpInTheBackgroundIsCompleteOrRunFails(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for name, c := range map[string]struct {
+		redirection string
+		code        int
+	}{
+		"file":     {redirection: "> dump"},
+		"pipeline": {redirection: "| cat > dump"},
+		"stopped":  {redirection: "> dump", code: cli.ExitOutputLost},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			script := slowDump + c.redirection + " & until [ -s dump ]; do sleep 0.05; done; echo $$ > shell.pid"
+			j := newTestJob(t, url, "--quiet", "--stop-grace", "0", "-c", script)
+			j.start(false)
+			awaitGone(t, j.awaitFile("shell.pid"))
+			j.awaitLines("dump", 50)
+			if isFree(t, url, t.Name()) {
+				t.Error("the permit is free while the dump is written")
+			}
+
+			if c.code == 0 {
+				j.writeFile("finish", "")
+				j.awaitLines("dump", 1050)
+			} else {
+				j.must(j.Process.Signal(syscall.SIGTERM))
+			}
+
+			j.expectExit(c.code)
+			j.expectNothingLeft(url)
+		})
+	}
+}
+
+// The server has its program on its standard input, and so has the helper that it starts.
+func TestAMockServerFromAHereDocumentIsNoReader(t *testing.T) {
+	t.Parallel()
+	testenv.Need(t, "python3")
+	const script = `python3 - <<END &
+import socket, subprocess
+server = socket.create_server(("127.0.0.1", 0))
+subprocess.run("echo $$ > helper.pid; exec sleep 1000", shell=True)
+END
+until [ -s helper.pid ]; do sleep 0.05; done`
+	url := serve(t, "--data", inMemory)
+	j := newTestJob(t, url, "-c", script)
+
+	j.start(false)
+
+	j.expectExit(0)
+	j.expectNothingLeft(url, j.awaitFile("helper.pid"))
+}
+
+func TestAQuietRunNamesWhatAFailedCommandHasLeft(t *testing.T) {
+	t.Parallel()
+	j := newTestJob(t, serve(t, "--data", inMemory), "--quiet", "-c", "sleep 1000 & echo $! > other.pid; exit 3")
+	var printed strings.Builder
+	j.Stderr = &printed
+
+	j.start(false)
+
+	j.expectExit(3)
+	want := fmt.Sprintf("(%d), which the command had left running", j.awaitFile("other.pid"))
+	expectContains(t, "stderr", printed.String(), want)
+}
+
 // logToFile does what `exec > >(cat > log)` does in bash.
 const logToFile = "mkfifo pipe; cat < pipe > log & exec > pipe\n"
 
@@ -156,6 +239,8 @@ func TestALeftoverWithoutOutputToSaveLeavesTheExitCodeAlone(t *testing.T) {
 		"control": {script: "mkfifo control; exec 3<> control; echo token >&3; sleep 1000 &"},
 		"loop":    {script: "mkfifo list; seq 2 > list & while read item <&3; do sleep 1000 & done 3< list"},
 		"tail":    {script: "mkfifo in; tail -f in > out & seq 2 > in; until [ -s out ]; do sleep 0.05; done"},
+		"chatty":  {script: logToFile + "setsid -f sh -c 'while [ -e worker ]; do echo; sleep 0.05; done' > pipe; mv log moved"},
+		"logged":  {script: logToFile + "sleep 1000 & seq 1000", lines: 1000},
 		"monitor": {script: "sleep 1000 | cat &"},
 		"helper":  {script: "echo ask | { read request; echo answer; exec sleep 1000; } | head -n 1 &"},
 	} {
@@ -166,7 +251,7 @@ func TestALeftoverWithoutOutputToSaveLeavesTheExitCodeAlone(t *testing.T) {
 
 			j.expectExit(c.code)
 			j.expectLines("log", c.lines)
-			if c.lines > 0 && !isAlive(j.awaitFile("a.pid")) {
+			if strings.Contains(c.script, "a.pid") && !isAlive(j.awaitFile("a.pid")) {
 				t.Error("the daemon has ended")
 			}
 		})

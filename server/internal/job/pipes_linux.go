@@ -53,6 +53,12 @@ func readsPipe(pid int) bool {
 	return hasData(input) || isPipeOfJob(output, os.Stdout) && hasData(output)
 }
 
+// expectsInput reports whether data waits in a process's pipe, or may still come.
+func expectsInput(pid int) bool {
+	foundData, wouldBlock := peek(inputPipe(pid))
+	return foundData || wouldBlock
+}
+
 // readsOutputOf reports whether a process reads the standard output or error of writer.
 func readsOutputOf(pid, writer int) bool {
 	input := inputPipe(pid)
@@ -97,15 +103,16 @@ func isSameFile(a, b string) bool {
 // openForWriting matches the octal flags of a descriptor that has O_WRONLY or O_RDWR. See proc_pid_fdinfo(5).
 var openForWriting = regexp.MustCompile(`(?m)^flags:\s*[0-7]*[12]$`)
 
+func isOpenForWriting(pid int, descriptor string) bool {
+	info, _ := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%s", pid, descriptor))
+	return openForWriting.Match(info)
+}
+
 // writesTo reports whether a process has a pipe open for writing.
 func writesTo(pid int, pipe string) bool {
 	descriptors, _ := os.ReadDir(descriptorPath(pid, ""))
 	return slices.ContainsFunc(descriptors, func(descriptor os.DirEntry) bool {
-		if !isSameFile(descriptorPath(pid, descriptor.Name()), pipe) {
-			return false
-		}
-		info, _ := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%s", pid, descriptor.Name()))
-		return openForWriting.Match(info)
+		return isSameFile(descriptorPath(pid, descriptor.Name()), pipe) && isOpenForWriting(pid, descriptor.Name())
 	})
 }
 
