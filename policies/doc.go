@@ -52,7 +52,7 @@
 // An upload goes through parsing (package wasm), the checks of imports and exports, a compiler in a child process, and
 // a trial with a dozen requests. Then the module is stored in the state of the engine, and weighs new requests. Only
 // the leader runs policies. A new leader loads the policies that have a binding, and interprets each until it is
-// compiled. retention.go decides which versions an upload deletes.
+// compiled. retention.go decides which versions an upload deletes, and rollback.go to which one a rollback goes.
 //
 // The built-in policies are modules of guests/c that are embedded in the program instead of stored.
 //

@@ -23,9 +23,10 @@ type Metrics struct {
 
 // Difference is a request that a shadow would have treated otherwise.
 type Difference struct {
-	At        time.Time `json:"at"`               // When the request was decided.
-	Semaphore string    `json:"semaphore"`        // The semaphore that the request asked for.
-	Holder    string    `json:"holder,omitempty"` // The name of the request's holder.
+	ID        int64     `json:"id" validate:"optional"` // The number of its entry in the decision log.
+	At        time.Time `json:"at"`                     // When the request was decided.
+	Semaphore string    `json:"semaphore"`              // The semaphore that the request asked for.
+	Holder    string    `json:"holder,omitempty"`       // The name of the request's holder.
 	// How the answer in `shadow` differs from the one in `decided`, which was applied. The shadow would `fail`, `deny`
 	// or `allow`, or give another `weight`, `priority`, `ttl` or `cost`. An answer that the server would refuse counts
 	// as `deny`.

@@ -54,6 +54,9 @@ type record struct {
 	// Fallbacks has the sums of the versions that were active before, the latest first, without those that a rollback
 	// has left behind. It is empty if a release that does not know it has written the record.
 	Fallbacks []string `json:"fallbacks,omitempty"`
+	// RolledBack has the sums of the versions from which a single binding was rolled back since their last activation.
+	// A release that does not know it erases it.
+	RolledBack []string `json:"rolled_back,omitempty"`
 
 	// builtin is nil if the policy is stored.
 	builtin *Builtin
@@ -94,32 +97,6 @@ func (r *record) withUploadTime(v Version) Version {
 		}
 	}
 	return v
-}
-
-// withVersions returns the record that follows r, which is nil for a new policy.
-//
-// Say a, b and c were uploaded in this order. Activating a and then b leaves the fallback a. A rollback to a leaves
-// none, because only earlier uploads stay. So activating c then leaves the fallback a, and not the faulty b.
-func (r *record) withVersions(versions []Version) *record {
-	next := &record{Versions: versions}
-	if r == nil {
-		return next
-	}
-	for _, sum := range slices.Concat([]string{r.Versions[0].SHA256}, r.Fallbacks) {
-		isEarlierUpload := func(v Version) bool { return v.SHA256 == sum && v.At.Before(versions[0].At) }
-		if slices.ContainsFunc(versions, isEarlierUpload) {
-			next.Fallbacks = append(next.Fallbacks, sum)
-		}
-	}
-	return next
-}
-
-// rollbackSum returns the version to which a rollback should go, or "" if that is not known.
-func (r *record) rollbackSum() string {
-	if len(r.Fallbacks) == 0 {
-		return ""
-	}
-	return r.Fallbacks[0]
 }
 
 // revision returns 0 for a nil record.
@@ -472,8 +449,8 @@ func (h *Host) Delete(ctx context.Context, name string, c Change) error {
 		return err
 	}
 	if bindings := uses[name]; len(bindings) > 0 {
-		return errorf(ErrInUse, "%d semaphores or templates use the policy, such as %q: remove these bindings first",
-			len(bindings), bindings[0].Semaphore)
+		return errorf(ErrInUse, "the policy is still bound to %q: remove all its bindings first (%d in all)",
+			bindings[0].Semaphore, len(bindings))
 	}
 	if err := s.Change(ctx, func(read func(string) string) ([]engine.Entry, error) {
 		value := read(policyPrefix + name)

@@ -23,7 +23,7 @@ func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 	return pages[Policy](ctx, c, "/v1/policies", url.Values{"builtin": {"true"}})
 }
 
-// PolicyResult counts what one version of a policy has decided with one configuration, on the present leader.
+// PolicyResult counts what one binding of a policy has decided with its version and configuration, on this leader.
 type PolicyResult struct {
 	SHA256 string `json:"sha256"`
 	// Semaphores has the semaphores that are bound to this version and configuration, or the patterns of templates.

@@ -96,7 +96,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		{"consume api --cost u=1500", 0, `warning: cost "u" is ignored: the budgets of api count t`},
 		{"ls api", 0, "\tthrottled by t\t"},
 		{"refill api --share=", 64, "is empty"},
-		{"refill api --share btea", 0, `warning: the tenant "btea" has no balance`},
+		{"refill api --share btea", 0, `warning: the tenant "btea" has spent nothing`},
 		{"refill api x", 64, "api has no budget x"},
 		{"refill api t", 0, "\tok\tm=1000000000/month,t=1/24h\tm=999998499,t=2000\n"},
 		{"consume api --cost t=1500", 0, ""},
