@@ -3,6 +3,7 @@ import {render} from "preact"
 import {useRef} from "preact/hooks"
 import {effect} from "@preact/signals"
 import {plainText} from "./bidi.js"
+import {ask, Dialogs, dialogs} from "./dialog.js"
 import {Events} from "./events.js"
 import {Leases} from "./leases.js"
 import {connection, live, nodesUp, now, paused, quorumLost, useCluster} from "./live.js"
@@ -12,7 +13,7 @@ import {Policies} from "./policies.js"
 import {link, route, setQuery} from "./route.js"
 import {Semaphore} from "./semaphore.js"
 import {TryIt} from "./tryit.js"
-import {ask, clock, Dialog, dialog, Empty, Field, html, Icon, Pairs, plural, theme, utc} from "./ui.js"
+import {clock, Empty, Field, html, Icon, Pairs, plural, theme, utc} from "./ui.js"
 
 const pages = [
   {path: "", title: "Overview", show: Overview, searches: true},
@@ -40,7 +41,7 @@ function App() {
         : page ? html`<${page.show} key=${path + "/" + (name ?? "")} />`
         : html`<${Empty} title="Page not found" heading="h1"><a href=${link("")}>See the semaphores</a>.<//>`}
     </main>
-    <${Dialog} />`
+    <${Dialogs} />`
 }
 
 function Header({page}) {
@@ -108,7 +109,7 @@ function Search({page}) {
       box.current.blur()
     } else if (event.key === "Enter" || event.key === "ArrowDown") {
       const rows = document.querySelectorAll("tbody a.row")
-      if (event.key === "Enter" && rows.length === 1) rows[0].click()
+      if (event.key === "Enter" && rows[0]?.closest("tbody").rows.length === 1) rows[0].click()
       else rows[0]?.focus()
       event.preventDefault()
     }
@@ -164,7 +165,7 @@ function Token() {
 
 addEventListener("keydown", event => {
   const typing = event.target.matches("input, select, textarea")
-  if (event.ctrlKey || event.metaKey || event.altKey || typing || dialog.value) return
+  if (event.ctrlKey || event.metaKey || event.altKey || typing || dialogs.value.length) return
   const act = {"/": find, p: togglePause, "?": showKeys}[event.key]
   if (!act) return
   event.preventDefault()

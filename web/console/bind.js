@@ -4,11 +4,13 @@
 import {useEffect, useState} from "preact/hooks"
 import {conflict, readTemplates, save, seenIn} from "./conflicts.js"
 import {Configuration, short} from "./decisions.js"
+import {ask, askAfter} from "./dialog.js"
 import {api, at} from "./live.js"
-import {createThen, Detaches} from "./operate.js"
-import {Choice, decidesAlike, isolations, NoChange, onFault, readOwner, title, versionText} from "./rollout.js"
+import {createThen} from "./operate.js"
+import {Choice, decidesAlike, isolations, NoChange, onFault, readOwner, saveStep, title, titleWithStep, versionText} from "./rollout.js"
+import {Declares} from "./settings.js"
 import {isList, policyNames, stepFor, stepsOf} from "./steps.js"
-import {ask, askAfter, count, Field, html, warning} from "./ui.js"
+import {count, Field, html, warning} from "./ui.js"
 
 /** @typedef {import("./rollout.js").Policy} Policy */
 /** @typedef {import("./rollout.js").User} User */
@@ -25,7 +27,7 @@ import {ask, askAfter, count, Field, html, warning} from "./ui.js"
  * @property {Target} [chosen]
  * @property {string} pin the preselected version, or "" to follow the active version
  * @property {string[]} pins the versions that can be pinned
- * @property {boolean} [editing] whether the dialog edits an existing binding
+ * @property {User} [editing] the existing binding that the dialog edits
  */
 
 /** listedMax is the most items that the API has on a page. */
@@ -63,7 +65,8 @@ export const askToBind = askAfter(async (shownPolicy, sha256) => {
 export const askToShadow = askAfter(async (shownPolicy, sha256) => {
   const choices = await readChoices(shownPolicy, sha256)
   const heading = `Run ${shownPolicy.name} ${short(sha256)} as a shadow`
-  const chosen = await readEnforcedOn(choices.policy)
+  const enforcedOn = await readEnforcedOn(choices.policy)
+  const chosen = enforcedOn?.definition.shadow ? undefined : enforcedOn // Confirming would remove that shadow.
   return dialogOf({...choices, role: "shadow", heading, verb: "Run the shadow", chosen})
 })
 
@@ -71,7 +74,7 @@ export const askToShadow = askAfter(async (shownPolicy, sha256) => {
 export const askToEditBinding = askAfter(async (shownPolicy, user) => {
   const [policy, target] = await Promise.all([readPolicy(shownPolicy), readTarget(user)])
   return dialogOf({
-    heading: `${policy.name} on ${title(user)}`,
+    heading: `${policy.name} on ${titleWithStep(user)}`,
     verb: "Save the binding",
     role: user.shadow ? "shadow" : "policy",
     policy,
@@ -79,7 +82,7 @@ export const askToEditBinding = askAfter(async (shownPolicy, user) => {
     chosen: target,
     pin: "",
     pins: policy.versions.map(v => v.sha256),
-    editing: true,
+    editing: user,
   })
 })
 
@@ -87,23 +90,23 @@ export const askToEditBinding = askAfter(async (shownPolicy, user) => {
 export const askToUnbind = askAfter(async ({name}, user) => {
   const owner = await readOwner(user)
   const role = user.shadow ? "shadow" : "policy"
-  const binding = () => stepsOf(owner.definition[role]).find(step => step.name === name)
+  const binding = () => stepFor(owner.definition[role], name, user.step)
   const isStep = () => isList(owner.definition[role])
   const checkBound = () => {
-    if (!binding()) throw new Error(`${name} is no longer the ${role} of ${title(user)}. Nothing was changed.`)
+    if (binding()?.name !== name) throw new Error(`${name} is no longer the ${role} of ${title(user)}. Nothing was changed.`)
   }
   checkBound()
   return {
-    title: `Unbind ${name} from ${title(user)}?`,
+    title: `Unbind ${name} from ${titleWithStep(user)}?`,
     verb: user.shadow ? "Remove the shadow" : "Unbind the policy",
     danger: !user.shadow,
     body: () => html`<p>${user.shadow ? "New requests are no longer compared."
       : isStep() ? "The other policies of its list go on deciding." : "New requests weigh what they ask for."}
       ${" "}The configuration and the settings of this binding are deleted.</p>
-      ${binding()?.config && html`<p class="mono output">${binding()?.config}</p>`}`,
+      ${binding()?.name === name && binding()?.config && html`<p class="mono output">${binding()?.config}</p>`}`,
     run: () => {
       checkBound()
-      return save(owner, "PATCH", {[role]: isStep() ? {name, step: "remove"} : null})
+      return user.shadow ? save(owner, "PATCH", {shadow: null}) : saveStep(owner, user, {name, step: "remove"})
     },
   }
 })
@@ -140,7 +143,7 @@ async function readChoices(shownPolicy, sha256) {
   return {policy, targets, hasMore: Boolean(semaphores.next), pin, pins: [sha256 || active]}
 }
 
-/** @type {(form: Form) => object} */
+/** @type {(form: Form) => import("./dialog.js").Asked} */
 function dialogOf(form) {
   if (form.targets.length === 0) return offerFirstSemaphore(form)
   return {
@@ -166,9 +169,10 @@ const offerFirstSemaphore = form => ({
 async function saveBinding({chosen, role, policy, editing}, fields) {
   const {version = "", config, on_fault, timeout, isolation, step} = fields
   const target = /** @type {Target} */ (chosen)
-  const followsAlready = editing && !stepFor(target.definition[role], policy.name)?.version
+  const followsAlready = editing && !stepFor(target.definition[role], policy.name, editing.step)?.version
   if (!version && !followsAlready) await checkActiveVersion(policy)
   const binding = {name: policy.name, version, config, on_fault, timeout: timeout || null, isolation}
+  if (editing && role === "policy" && step === undefined) return saveStep(target, editing, binding)
   const defaultStep = isList(target.definition[role]) ? "same" : undefined
   return save(target, "PATCH", {[role]: {...binding, step: step || defaultStep}})
 }
@@ -246,8 +250,9 @@ function Settings({form, target, typed, onType}) {
   const {definition} = target
 
   // The configuration comes only from a binding of this policy. The other settings come from the replaced binding.
-  const present = stepFor(definition[role], policy.name)
-  const replaced = typed.step && present?.name !== policy.name ? undefined : present
+  const present = stepFor(definition[role], policy.name, editing?.step)
+  const isAdded = role === "policy" && present?.name !== policy.name && typed.step !== ""
+  const replaced = isAdded ? undefined : present
   const own = [present, ...stepsOf(definition.policy), definition.shadow].find(binding => binding?.name === policy.name)
   const config = (own ?? policy.builtin)?.config
   const {on_fault, timeout, isolation} = replaced ?? own ?? {}
@@ -255,7 +260,7 @@ function Settings({form, target, typed, onType}) {
   const pin = isEdit ? own.version ?? "" : form.pin
 
   const next = {version: pin, config, on_fault, timeout, isolation, ...typed}
-  const changesNothing = decidesAlike(policy, stepFor(definition.policy, policy.name), next)
+  const changesNothing = decidesAlike(policy, stepFor(definition.policy, policy.name, editing?.step), next)
   const hidesConfig = own?.config && ![typed.typedOver, next.config].includes(own.config)
   const pins = form.pins.map(version => pin && version.startsWith(pin) ? pin : version)
   const versions = Object.fromEntries(["", ...pins, pin].map(version => [version, versionText(version)]))
@@ -280,11 +285,11 @@ function Settings({form, target, typed, onType}) {
     <div aria-live="polite">${changesNothing && html`<${NoChange}>
       The same version already decides on ${title(target)}, with the same settings.
       Choose another version, or change a setting.<//>`}</div>
-    <${Detaches} template=${target.status?.template} />`
+    <${Declares} of=${target} />`
 }
 
 /**
- * Asks where the policy name goes, if the semaphore has only other policies.
+ * Asks where the policy name goes, if the semaphore has only other policies. The first choice removes nothing.
  * @param {{name: string, bound?: Binding, step?: string, onChoice: (step: string) => void}} props
  */
 function Place({name, bound, step, onChoice}) {
@@ -293,7 +298,7 @@ function Place({name, bound, step, onChoice}) {
   const additions = {last: `Add this one after ${names}`, first: `Add this one before ${names}`}
   const choice = isList(bound)
     ? {label: "Its place in the list", options: additions}
-    : {label: "It has a policy already", options: {"": `Replace ${names}`, ...additions}}
+    : {label: "It has a policy already", options: {...additions, "": `Replace ${names}`}}
   return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
     <${Choice} name="step" value=${step} ...${choice} /></div>`
 }

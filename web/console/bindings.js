@@ -4,7 +4,7 @@ import {pathOf, short} from "./decisions.js"
 import {api, may, useAnswer} from "./live.js"
 import {title, versionOf} from "./rollout.js"
 import {toSemaphore} from "./route.js"
-import {bindingOf} from "./steps.js"
+import {bindingOf, idOf} from "./steps.js"
 import {Table} from "./table.js"
 import {count, faint, html, micros, Name, plural, sum, Tag} from "./ui.js"
 
@@ -12,7 +12,7 @@ import {count, faint, html, micros, Name, plural, sum, Tag} from "./ui.js"
 /** @typedef {import("./rollout.js").Policy} Policy */
 /** @typedef {import("./rollout.js").Result} Result */
 /** @typedef {{calls: number, denials: number, refused: number, seconds: number, failures: Record<string, number>}} Counts */
-/** @typedef {Counts & {user: User, sha256: string, sharers: number, definition?: any, actions: unknown}} Row */
+/** @typedef {Counts & {user: User, sha256: string, definition?: any, actions: unknown}} Row */
 /** @typedef {{title: string, class: string, width?: number, unseen?: boolean, cell: (row: any) => unknown}} Column */
 
 export const shadowMark = html`<span class="shadow">shadow</span>`
@@ -47,10 +47,8 @@ function describeFailures({failures, unloadable}) {
   return text ? html`<${Tag} icon="bad">${text}<//>` : faint(0)
 }
 
-/** @param {Counts & {sharers?: number}} row sharers is the number of bindings that the counts are for */
-const describeCalls = ({calls, sharers = 1}) => !calls ? faint(0) : html`<span class="phone">calls: </span>
-  ${count(calls)}${sharers > 1 && html`<small title="They have the same version and configuration.">
-    for ${count(sharers)} bindings</small>`}`
+/** @param {Counts} row */
+const describeCalls = ({calls}) => !calls ? faint(0) : html`<span class="phone">calls: </span>${count(calls)}`
 
 /** @param {Counts} row */
 const describeDenials = ({denials, refused}) => !denials ? faint(0) : html`<span class="phone">denials: </span>
@@ -122,9 +120,6 @@ function urgentFirst(rows) {
   return semaphores.sort((a, b) => Math.max(...b.map(urgency)) - Math.max(...a.map(urgency))).flat()
 }
 
-/** @type {(user: User) => string} tells the bindings of a policy apart, of which one semaphore may have several */
-const idOf = ({semaphore, template, shadow, step}) => JSON.stringify([semaphore, template, shadow, step])
-
 /**
  * Shows each binding of a policy once.
  * @param {{policy: Policy, semaphores: Map<string, any>, actionsOf: (user: User) => unknown}} props
@@ -138,7 +133,6 @@ export function Bindings({policy, semaphores, actionsOf}) {
     const result = results.get(idOf(user))
     return {
       user, sha256, ...countsOf(result ? [result] : []),
-      sharers: result?.semaphores.length ?? 1,
       definition: user.template ? undefined : semaphores.get(user.semaphore)?.definition,
       actions: actionsOf(user),
     }

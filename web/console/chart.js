@@ -1,7 +1,7 @@
 // Charts of the last minutes, drawn by uPlot: steps, never curves; names and values at the end of their lines instead of a legend.
 import {useEffect, useRef} from "preact/hooks"
 import {plainText} from "./bidi.js"
-import {clock, count, html, shorten, theme} from "./ui.js"
+import {clock, count, html, shorten, theme, utc} from "./ui.js"
 
 const timeSpace = 64 // px for one label of the time axis
 const lineSpace = 15
@@ -63,7 +63,7 @@ export function Chart({at, lines, height, notes = [], times, labelSpace = 156}) 
       plot.current.destroy()
     }
   }, [])
-  useEffect(() => plot.current.setData(data(at, lines)), [at, theme.value])
+  useEffect(() => plot.current.setData(data(at, lines)), [at, theme.value, utc.value])
   return html`<div class="chart" ref=${box} aria-hidden="true"></div>`
 }
 

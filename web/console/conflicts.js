@@ -2,8 +2,8 @@
 // Pause, freeze, revoke, break, refill and top-up do not, so that nothing delays them in an incident.
 import {short} from "./decisions.js"
 import {api, at} from "./live.js"
-import {limitMax} from "./rates.js"
-import {isList, policyNames, stepsOf} from "./steps.js"
+import {limitMax, readableRate} from "./rates.js"
+import {isList, isRepeated, policyNames, stepsOf} from "./steps.js"
 import {writeNames} from "./syntax.js"
 import {shorten} from "./ui.js"
 
@@ -67,8 +67,8 @@ function comparable({list, definition, declared, status, pause = status?.pause, 
   if (list === "policies") {
     const sums = versions.map((/** @type {any} */ version) => short(version.sha256))
     const bindings = users.map((/** @type {any} */ {shadow, semaphore, version, step}) => [
-      `${shadow ? "shadow" : "binding"} of ${semaphore}`,
-      (version ? `pinned to ${short(version)}` : "follows the active version") + (step ? `, step ${step}` : ""),
+      `${shadow ? "shadow" : "binding"} of ${semaphore}${step ? `, step ${step}` : ""}`,
+      version ? `pinned to ${short(version)}` : "follows the active version",
     ])
     return {"active version": sums[0], versions: sums.toSorted(), ...Object.fromEntries(bindings)}
   }
@@ -89,7 +89,8 @@ function comparable({list, definition, declared, status, pause = status?.pause, 
 function comparableBinding(binding) {
   const steps = stepsOf(binding).map(step => ({...step, version: short(step.version ?? "")}))
   if (!isList(binding)) return steps[0]
-  const byName = stepsOf(binding).map(({name}, i) => [name, {...steps[i], name: undefined}])
+  const byName = stepsOf(binding)
+    .map(({name}, i) => [isRepeated(binding, name) ? `${name} (step ${i + 1})` : name, {...steps[i], name: undefined}])
   return {name: policyNames(binding), ...Object.fromEntries(byName)}
 }
 
@@ -110,6 +111,7 @@ function differences(before, after, path = "") {
     return keys.flatMap(key => differences(valueOf(before, key), valueOf(after, key), path ? `${path}.${key}` : key))
   }
   const [old, next] = [before, after].map(value => Array.isArray(value) ? writeNames(value) : String(value ?? ""))
+  if (old !== next && path.endsWith(".rate")) return [`${path}: ${readableRate(old) || "none"} → ${readableRate(next) || "none"}`]
   return old === next ? [] : [`${path}: ${linesOnlyIn(old, next)} → ${linesOnlyIn(next, old)}`]
 }
 

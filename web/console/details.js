@@ -1,9 +1,10 @@
 // What a click on a row shows: why a request waits, and all that is known of a lease. Also the waiters that a search finds.
 import {useState} from "preact/hooks"
 import {read, save} from "./conflicts.js"
+import {ask, askAfter, leaveDialogs} from "./dialog.js"
 import {api, at, heldSince, may, useAnswer} from "./live.js"
 import {toSemaphore} from "./route.js"
-import {ask, askAfter, count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
+import {count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
 
 /**
  * Opens is the name in a row, which makes all of the row a button.
@@ -102,7 +103,7 @@ const promote = (waiter, name) => ask({
     ${" "}No holder is stopped, and limits, budgets and pauses still apply.</p>
     <${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`,
   verb: "Move it to the front",
-  run: async (/** @type {{reason: string}} */ fields) => {
+  run: async fields => {
     const {id} = await api("POST", at("semaphores", name, `/waiters/${waiter.id}/promote`), fields)
     showWaiter({...waiter, id, first_id: undefined}, name)
   },
@@ -115,7 +116,7 @@ const removeWaiter = (waiter, name) => ask({
     If it has just been granted, its lease is revoked.</p>
     <${Field} name="reason" label="Reason" hint="The caller is told, and the events keep it." required maxlength="200" />`,
   verb: "Remove the request",
-  run: (/** @type {{reason: string}} */ fields) => api("POST", at("semaphores", name, `/leases/${waiter.id}/revoke`), fields),
+  run: fields => api("POST", at("semaphores", name, `/leases/${waiter.id}/revoke`), fields),
 })
 
 /**
@@ -123,7 +124,7 @@ const removeWaiter = (waiter, name) => ask({
  * @param {{of: any}} props
  */
 const Permits = ({of}) => html`<${Pairs} of=${{
-  Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${() => ask(null)}><${Name} of=${of.semaphore} /></a>`,
+  Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${leaveDialogs}><${Name} of=${of.semaphore} /></a>`,
   Weight: `${count(of.weight)}${of.weight === of.requested ? "" : `, for ${count(of.requested)} requested`}`,
   "Policy's reason": of.policy_reason,
   "Policy's fault": of.policy_fault && `${of.policy_fault}; on_fault let the request in`,

@@ -52,9 +52,30 @@ const describe = event => said[event.type]?.(event) ?? event.type
 const textOf = node => typeof node === "string" ? node
   : Array.isArray(node) ? node.map(textOf).join("") : node ? textOf(node.props.of ?? node.props.children) : ""
 
+/** buttonWords has the buttons whose words a row lacks. Each finds the events whose type and a line of details match. */
+const buttonWords = {
+  freeze: /^template_put (paused|reason for the pause)/,
+  thaw: /^template_put resumed/,
+  break: /^lease_broken/,
+  resize: /^(semaphore_changed|template_put) limit .*→/,
+  edit: /^semaphore_changed (?!paused|resumed|reason|undeclared)|^template_put .*→/,
+  "top up": /^budget_topped_up/,
+  promote: /^waiter_promoted/,
+  activate: /^policy_put switched/,
+  "roll back": /^policy_put switched|^\w+ policy\S*\.version /,
+  bind: /^\w+ policy(\.name)? (?!.* → none)/,
+  unbind: /^\w+ policy(\.name .* → none| \[)/,
+}
+
+/** @param {any} event */
+function buttonsOf(event) {
+  const lines = [event.action ?? "", ...detailLines(event)].map(line => `${event.type} ${line}`)
+  return Object.keys(buttonWords).filter(word => lines.some(line => buttonWords[word].test(line)))
+}
+
 /** @type {(event: any) => (string | undefined)[]} what a search looks at: the words of a row, and what a row shortens or leaves out */
 const searchedTexts = e => [
-  textOf(describe(e)), ...detailLines(e),
+  textOf(describe(e)), ...detailLines(e), ...buttonsOf(e),
   e.by, e.issuer, e.semaphore, e.template, e.holder, e.policy, e.sha256, e.previous_sha256, e.node, e.lease, e.reason,
 ]
 

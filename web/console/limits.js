@@ -1,10 +1,8 @@
-// The budgets and named slots on the page of a semaphore.
-import {may, permitsOf} from "./live.js"
-import {refill, toggleSlot, topUp} from "./operate.js"
-import {formatFor, isRateLimit, refills} from "./rates.js"
-import {addRates, commandFor, isListed} from "./syntax.js"
+// What limits a semaphore, in the words and the marks that several pages use.
+import {hasBudgets, isRateLimit, readableRate, refills} from "./rates.js"
+import {addRates, isListed} from "./syntax.js"
 import {Table} from "./table.js"
-import {clock, compact, count, faint, html, Name, plural, span, sum, Tag} from "./ui.js"
+import {clock, compact, count, html, Name, plural, span, sum} from "./ui.js"
 
 /** @typedef {{name: string, rev: number, definition: Record<string, any>, status: Record<string, any>}} Semaphore as the API has it */
 /** @typedef {{title: string, class?: string, width?: number, unseen?: boolean, cell: (item: any) => unknown}} Column of a Table */
@@ -37,7 +35,7 @@ export const ratesText = (definition, show) => listedRates(definition).map(b => 
 
 /** @type {(status: Semaphore["status"]) => string} what requests have added to the definition */
 export const namedText = ({named: {limit, rate} = {}}) =>
-  [limit && `the limit ${count(limit)}`, rate && `the rate ${rate}`].filter(Boolean).join(" and ")
+  [limit && `the limit ${count(limit)}`, rate && `the rate ${readableRate(rate)}`].filter(Boolean).join(" and ")
 
 /** @type {(status: Semaphore["status"]) => string} the use of an added limit, unless all holders count against it */
 export const addedLimitUse = ({in_use, named: {limit, uncounted} = {}}) =>
@@ -90,6 +88,7 @@ export const capacityOf = ({burst, quota, rate}) => burst ?? quota ?? Number.par
  */
 export function limitOf(definition) {
   if (!isRateLimit(definition)) return count(definition.limit)
+  if (!hasBudgets(definition)) return "none"
   const [first, ...others] = Object.entries(definition.budgets ?? definition.share_budgets["*"] ?? {})
   if (!first) return "budgets per tenant"
   if (listedRates(definition).length === 1 + others.length) return `requests ${ratesText(definition)}`
@@ -103,7 +102,7 @@ export const rateBesideLimit = d => isRateLimit(d) ? "" : ratesText(d)
 export const rateFacts = d => ({Rate: rateBesideLimit(d), Burst: listedRates(d).map(b => count(capacityOf(b))).join("; ")})
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
-const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({
+export const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({
   ...b, name, balance: status.balances?.[name] ?? 0,
   topUp: status.top_ups?.[name], burst: capacityOf(b) + (status.top_ups?.[name] ?? 0),
   short: status.blocked?.budget === name && !status.blocked.share,
@@ -118,45 +117,12 @@ export const lowestBudget = semaphore => budgetsOf(semaphore).sort((a, b) => a.b
  */
 export function RateStrip({of}) {
   const b = lowestBudget(of)
-  const text = b ? `${b.name} ${refills(b, compact)}` : limitOf(of.definition)
+  const text = b ? `${b.name} ${refills(b, compact)}` : hasBudgets(of.definition) ? limitOf(of.definition) : "no limit"
   return html`<div class="rate">${b && html`<${Bar} left=${b.balance / b.burst} />`}<span title=${text}>${text}</span></div>`
 }
 
 /** @type {(amount: number) => string} */
 export const toppedUp = amount => `topped up by ${compact(amount)}`
-
-/** @param {{balance: number, burst: number}} budget */
-function balanceLeft({balance, burst}) {
-  const show = formatFor(burst)
-  return html`<b title=${count(balance)}>${show(balance)}</b> of ${show(burst)} left`
-}
-
-/** @type {Column[]} */
-const budgetColumns = [
-  {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
-  {title: "Balance", class: "at-2", cell: balanceLeft},
-  {title: "Used", cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
-  {
-    title: "Refills", class: "at-4",
-    cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b, formatFor(b.burst))}</span>${
-      b.topUp && html`<div>${toppedUp(b.topUp)}</div>`}`,
-  },
-]
-
-/** @param {{of: Semaphore}} props */
-export function Budgets({of}) {
-  const own = of.definition.share_budgets
-  const shares = Object.entries(own ?? {}).map(([share, list]) =>
-    `${share === "*" ? "Each tenant" : share}: ${Object.entries(list).map(([name, b]) => `${name} ${refills(b)}`).join(", ") || "none"}.`)
-  return html`<section class="compact ${of.definition.budgets ? "" : "headless"}">
-    <${Table} label="Budgets" items=${budgetsOf(of)} columns=${budgetColumns} head=${html`<h2>Budgets</h2>`}>
-      ${may("operate") && html`<button class="small" onClick=${() => topUp(of)}>Top up…</button>
-        <button class="small" onClick=${() => refill(of)}>Refill…</button>`}
-    <//>
-    ${own && html`<p class="hint">${shares.slice(0, sharesShown).join(" ")}${
-      shares.length > sharesShown && html` And ${count(shares.length - sharesShown)} more, which <code>${commandFor("get", of.name)}</code> shows.`}</p>`}
-  </section>`
-}
 
 export const sharesShown = 10
 
@@ -182,29 +148,4 @@ export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause:
       ${(byCause.budget || byCause.share_budget) && " That count is for callers that do not wait. If they wait, a demand above the rate makes all others queue too."}</p>
     ${topShares && html`<${Table} label="Tenants over the limit" items=${topShares} columns=${[{...shareName, title: "Tenant"}, columns[1]]} />`}
   </section>`
-}
-
-/** @type {Column[]} */
-const slotColumns = [
-  {title: "Slot", class: "name at-1", cell: s => html`<${Name} of=${s.name} />${s.disabled && html`<${Tag} icon="paused">disabled<//>`}`},
-  {
-    title: "Holder", class: "slot-holder at-2",
-    cell: ({lease, taken, disabled}) => lease?.cooling ? "cooling" : lease ? html`<${Name} of=${lease.holder} />`
-      : taken ? "taken" : disabled ? faint("–") : "free",
-  },
-  {
-    title: "Enable or disable", unseen: true, class: "right at-5",
-    cell: s => {
-      const verb = s.disabled ? "Enable" : "Disable"
-      return may("operate") && s.of.definition.slots.includes(s.name) && html`
-        <button class="small quiet" aria-label="${verb} ${s.name}" onClick=${() => toggleSlot(s.of, s.name)}>${verb}…</button>`
-    },
-  },
-]
-
-/** @param {{of: Semaphore, leases: any[]}} props leases may be only the oldest */
-export function NamedSlots({of, leases}) {
-  const byName = new Map(leases.flatMap(lease => (permitsOf(lease, of.name).slot_names ?? []).map((/** @type {string} */ name) => [name, lease])))
-  const slots = (of.status.slots ?? []).map((/** @type {{name: string}} */ slot) => ({...slot, of, lease: byName.get(slot.name)}))
-  return html`<section class="compact"><${Table} label="Slots" items=${slots} columns=${slotColumns} head=${html`<h2>Slots</h2>`} /></section>`
 }

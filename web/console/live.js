@@ -79,15 +79,20 @@ export const permitsOf = (lease, semaphore) => lease.permits.find(p => p.semapho
 // at is the path of a semaphore or policy. Its name stands in the query: some proxies decode those in paths, and browsers take .. away.
 export const at = (list, name, below = "") => `${list}/-${below}?name=${encodeURIComponent(name)}`
 
-// api asks the server, and throws what it answers if it refuses.
+/** unshownWarnings has the warnings about changes, until the dialog that has made those changes shows them. */
+export const unshownWarnings = new Set(/** @type {string[]} */ ([]))
+
+// api asks the server, and throws what it answers if it refuses. If the result of a change is unknown, the error has may_be_applied.
 export async function api(method, path, body, headers = {}) {
   if (sessionStorage.token) headers.Authorization = "Bearer " + sessionStorage.token
-  if (body && !(body instanceof Blob)) body = JSON.stringify(body)
+  const isUpload = body instanceof Blob
+  if (isUpload) headers["Content-Type"] = "application/wasm"
+  else if (body) body = JSON.stringify(body)
   const isChange = method !== "GET" && !path.startsWith("policies/-/evaluate")
   const unanswered = (/** @type {unknown} */ cause) => {
     const advice = isChange ? "The change may have been applied, so check before you repeat it."
       : "Check that it runs and that you are online, then try again."
-    throw new Error(`The server did not answer. ${advice}`, {cause})
+    throw Object.assign(new Error(`The server did not answer. ${advice}`, {cause}), {may_be_applied: isChange})
   }
   const answer = await fetch("v1/" + path, {method, body, headers}).catch(unanswered)
   const text = await answer.text().catch(unanswered)
@@ -97,8 +102,9 @@ export async function api(method, path, body, headers = {}) {
   } catch {
     value = {detail: text} // of a proxy
   }
-  if (isChange && [502, 504].includes(answer.status) && !value?.kind) unanswered(text) // A proxy has given up.
+  if (isChange && answer.status >= 500 && !value?.kind) unanswered(text) // A proxy has given up.
   if (!answer.ok) throw Object.assign(new Error(value?.detail || `The server answered ${answer.status} ${answer.statusText}`), value)
+  if (isChange && !isUpload) value?.warnings?.forEach(text => unshownWarnings.add(text))
   return value
 }
 

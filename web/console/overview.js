@@ -1,19 +1,22 @@
 // The first page: what needs somebody, and all semaphores.
 import {useState} from "preact/hooks"
+import {describeBudgets, describeShareBudgets} from "./budgets.js"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
 import {addedLimitUse, inForce, limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
-import {grantRates, isRateLimit, limitMax} from "./rates.js"
+import {grantRates, isRateLimit} from "./rates.js"
+import {matches} from "./removal.js"
 import {link, route, setQuery, toSemaphore} from "./route.js"
-import {Marks, pauseFacts} from "./semaphore.js"
+import {Marks, originFacts, pauseFacts, settingFacts, words} from "./semaphore.js"
 import {isList, policyNames} from "./steps.js"
 import {Legend, Spark, Strip, Tip} from "./strip.js"
+import {commandFor} from "./syntax.js"
 import {pageSize, Table} from "./table.js"
 import {run} from "./tryit.js"
-import {clock, compact, Copy, count, Empty, faint, html, Name, Pairs, plural, sentence, Since, span, sum, Tag, Unknown, withCode} from "./ui.js"
+import {clock, compact, Copy, count, Empty, faint, html, Name, Pairs, plural, sentence, shorten, Since, span, sum, Tag, Unknown, withCode} from "./ui.js"
 
 // Rate is in grants a second, over the last half minute.
 const Rate = ({of}) => {
@@ -27,9 +30,8 @@ const Rate = ({of}) => {
  */
 function Use({of}) {
   const {definition, status} = of
-  const show = definition.limit < limitMax ? count : compact
   if (addedLimitUse(status)) return html`<span class="wraps">${addedLimitUse(status)}</span>`
-  if (!isRateLimit(definition)) return html`<b>${show(status.in_use)}</b> of ${show(definition.limit)} used`
+  if (!isRateLimit(definition)) return html`<b>${count(status.in_use)}</b> of ${count(definition.limit)} used`
   const budget = lowestBudget(of)
   if (!budget) return html`<b>${count(status.in_use)}</b>`
   return html`<b>${compact(Math.max(0, budget.burst - budget.balance))}</b> of ${compact(budget.burst)} used`
@@ -129,6 +131,8 @@ export function Overview() {
   }
   const frozenOthers = chosen && !q ? found - chosen.semaphores : 0
   const grouped = !q && !template && templates.length > 0
+  const isFound = t => t.pattern.toLowerCase().includes(q.toLowerCase()) || matches(t.pattern, q)
+  const listed = template ? [] : templates.filter(isFound)
   const head = html`<h1>Semaphores${template && html` of <${Name} of=${template} />`}</h1><p>
     ${count(chosen?.semaphores ?? total)} in all${!template && waiting > 0 && `, ${count(waiting)} waiting`}
     ${frozenOthers > 0 && `, and ${plural(frozenOthers, "other paused name that matches", "other paused names that match")}`}
@@ -137,26 +141,40 @@ export function Overview() {
   return html`
     ${attention}
     <${Table} label="Semaphores" items=${items} columns=${columns} head=${head} foot=${html`<${Legend} />`}
-      note=${chosen?.definition.paused && html`<${PausedTemplate} of=${chosen} />`}
+      note=${chosen && html`<${TemplateFacts} of=${chosen} />`}
       paged=${{sort, from, total: found, setFrom: n => setQuery({from: n})}}>
       <${Actions} template=${chosen} />
     <//>
     ${(chosen ? [chosen] : templates).some(t => t.definition.budgets || t.definition.share_budgets) && html`<p class="hint">
       The counts and lists may leave out idle names of templates. <code>permitd balances PATTERN</code> lists every name that has spent part of a budget.</p>`}
     ${q && html`<${FoundWaiters} q=${q} />`}
-    ${q && found === 0 && html`<${Empty} title="No name has “${q}” in it">
+    ${q && found + listed.length === 0 && html`<${Empty} title="No name has “${q}” in it">
       <a href=${link("leases", undefined, {q})}>Look for it among holders and ids</a>
       ${", or "}<button class="link" onClick=${() => setQuery({q: "", template: ""})}>show all semaphores</button>.<//>`}
     ${chosen?.observed && html`<div class="sections"><${Observed} of=${chosen.observed} told=${state.told} who="Semaphore" /></div>`}
-    ${grouped && html`<section><${Table} label="Templates" items=${templates} id=${t => t.pattern} columns=${templateColumns}
+    ${listed.length > 0 && html`<section><${Table} label="Templates" items=${listed} id=${t => t.pattern} columns=${templateColumns}
       head=${html`<h2>Templates</h2><p>A request for a matching name creates the semaphore</p>`} /></section>`}
     <${Tip} />`
 }
 
 /** @param {{of: any}} props of is an item of the overview's templates */
-const PausedTemplate = ({of}) => html`
-  <p class="answer"><b class="warn">Paused.</b> Its semaphores grant nothing, unless they were resumed by name.</p>
-  <${Pairs} class="facts" of=${pauseFacts(of.pause)} />`
+function TemplateFacts({of}) {
+  const {definition: d} = of
+  return html`
+    ${d.paused && html`<p class="answer"><b class="warn">Paused.</b> Its semaphores grant nothing, unless they were resumed by name.</p>`}
+    ${d.observe_only && html`<p class="answer"><b>Only observing.</b> Its limits hold nobody back.</p>`}
+    <${Pairs} class="facts" of=${{
+      ...pauseFacts(of.pause),
+      Limit: isRateLimit(d) ? "none" : count(d.limit),
+      Budgets: describeBudgets(d.budgets ?? {}),
+      Tenants: d.share_budgets && describeShareBudgets(d.share_budgets, commandFor("template get", of.pattern)),
+      Slots: d.slots && shorten(d.slots.join(", "), 200),
+      "Disabled slots": d.disabled_slots?.join(", "),
+      TTL: words(d.ttl),
+      ...settingFacts(d),
+      ...originFacts(of),
+    }} />`
+}
 
 /** @param {{template?: any}} props template is the one whose semaphores are shown */
 function Actions({template}) {
@@ -324,14 +342,16 @@ const denialsMin = 10
  * @param {{policies?: Map<string, any>}} topic
  * @param {string[]} reported the semaphores and templates that denyingEverybody has found
  */
-const denyingPolicies = ({policies = new Map()}, reported) => [...policies.values()].flatMap(({name, results = []}) => results
-  .filter(({shadow, calls, refused = 0}) => !shadow && sum(calls) >= denialsMin && (calls.deny ?? 0) + refused === sum(calls))
-  .filter(({semaphores}) => semaphores.some(semaphore => !reported.includes(semaphore)))
-  .slice(0, 1)
-  .map(({calls, semaphores}) => ({
-    name, tag: "denies everybody", text: `It has denied all ${count(sum(calls))} requests for ${semaphores.join(", ")}.`,
+const denyingPolicies = ({policies = new Map()}, reported) => [...policies.values()].flatMap(({name, results = []}) => {
+  const denying = results.filter(({shadow, calls, refused = 0}) => !shadow && sum(calls) > 0 && (calls.deny ?? 0) + refused === sum(calls))
+  const denials = sum(denying.map(result => sum(result.calls)))
+  const semaphores = [...new Set(denying.flatMap(result => result.semaphores))]
+  if (denials < denialsMin || semaphores.every(semaphore => reported.includes(semaphore))) return []
+  return {
+    name, tag: "denies everybody", text: `It has denied all ${count(denials)} requests for ${shorten(semaphores.join(", "), 200)}.`,
     to: toDecisions(name), toText: "See the policy",
-  })))
+  }
+})
 
 function lostLeases({events = new Map()}) {
   const lost = new Map()
@@ -366,7 +386,7 @@ function Attention({of: overview}) {
   const more = found.length - shown.length + Math.max(unlistedTrouble, pauseCount - paused.length)
   const toggle = () => setQuery({attention: open ? "" : "all"})
   return html`<ul class="attention" aria-label="What needs attention">
-    ${shown.map(p => html`<li key=${p.name + p.tag}>
+    ${shown.map(p => html`<li>
       <span class="name"><strong><${Name} of=${p.name} /></strong><${Tag} icon=${p.icon ?? "warn"} kind="warn">${p.tag}<//></span>
       <span class="text">${p.text} <a href=${p.to}>${p.toText}</a></span>
       ${p.since && html`<small>since ${clock(p.since)}</small>`}</li>`)}

@@ -5,14 +5,15 @@ import {askToBind, askToEditBinding, askToShadow, askToUnbind} from "./bind.js"
 import {Bindings, countColumns, countsOf, describeUse} from "./bindings.js"
 import {read, save, seenIn} from "./conflicts.js"
 import {Decisions, short, verdict} from "./decisions.js"
+import {ask} from "./dialog.js"
 import {api, at, may, useTopic} from "./live.js"
 import {
   askToActivate, askToEnforce, askToRollBack, askToRollBackAll, earlierVersions, isRollback, newestFirst,
   title, usersOf,
 } from "./rollout.js"
-import {link, route} from "./route.js"
+import {go, link, route} from "./route.js"
 import {Table} from "./table.js"
-import {ask, bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown, withCode} from "./ui.js"
+import {bytes, clock, count, Empty, exact, faint, Field, html, Icon, micros, Name, Pairs, plural, sentence, Since, sum, Tag, Unknown, withCode} from "./ui.js"
 
 /**
  * Returns a policy's row in the list. The calls of shadows are not added, since they affect no request.
@@ -104,7 +105,7 @@ function askToDelete(policy) {
     run: async () => {
       await save(seen, "DELETE")
       lastUpload.value = undefined
-      location.hash = link("policies")
+      go(link("policies"))
     },
   })
 }
@@ -202,7 +203,7 @@ function Comparison({policy, of: comparison}) {
       ${" "}<a href="docs/policy-writing#testing-the-policies-of-a-file"><code>permitd policy eval</code></a>.</p>`}
     ${total > 0 && html`<dl class="bars">${Object.entries(differences).map(bar)}</dl>
       <div class="compact">
-        <${Table} label="Latest differences" items=${shown} id=${d => d.at + d.holder} columns=${comparison.template ? latestOfTemplate : latest} /></div>
+        <${Table} label="Latest differences" items=${shown} id=${d => d.id} columns=${comparison.template ? latestOfTemplate : latest} /></div>
       ${shown.length < comparison.differences.length && html`<button class="link" onClick=${() => setShowsAll(true)}>
         Show the last ${comparison.differences.length}</button>`}`}
   </section>`
@@ -242,7 +243,7 @@ async function upload(file, name) {
     // A colleague's version may have come in between, but this one is the latest.
     const version = newestFirst(policy.versions).find(v => !before?.versions.some(old => old.sha256 === v.sha256))
     done({policy, deleted: policy.warnings, version})
-    if (route.value.page === "policies" && !route.value.name) location.hash = link("policies", name)
+    if (route.value.page === "policies" && !route.value.name) go(link("policies", name))
   } catch (error) {
     done({error})
   }
@@ -302,7 +303,9 @@ const warnings = {
 function Uploaded({file, name, busy, policy, version: v, deleted = [], error}) {
   if (busy) return html`<article><h3>${file} is checked…</h3></article>`
   if (error) {
-    return html`<article><h3><${Icon} of="bad" />${file} was refused</h3>
+    const heading = error.may_be_applied ? `The result of uploading ${file} is unknown`
+      : error.status < 500 ? `${file} was refused` : `${file} was not uploaded`
+    return html`<article><h3><${Icon} of="bad" />${heading}</h3>
       <p>${withCode(sentence(error.message.split(` (${error.stage}: got `)[0]))}</p>
       ${error.got && html`<${Pairs} of=${{Got: html`<code>${error.got}</code>`, Wanted: html`<code>${error.want}</code>`}} />`}</article>`
   }

@@ -9,8 +9,26 @@ const sampleMs = 5000
 /** limitMax is the limit of a semaphore that only its budgets limit. No text shows it. */
 export const limitMax = 1_000_000
 
-/** @type {(definition: Record<string, any>) => boolean} whether only budgets limit a semaphore, not its permits */
-export const isRateLimit = ({limit, budgets, share_budgets: own}) => limit >= limitMax && Boolean(budgets ?? own)
+/** @type {(definition: Record<string, any>) => boolean} whether a semaphore is limited only by its budgets, if it has any */
+export const isRateLimit = ({limit}) => limit >= limitMax
+
+/** @type {(definition: Record<string, any>) => boolean} */
+export const hasBudgets = ({budgets, share_budgets: own}) => Object.keys({...budgets, ...own}).length > 0
+
+/**
+ * readableRate writes the rates in a text as they were typed. The server moves a fraction into the period, so it has 1.5/s
+ * as 1/666.666667ms. It reads both forms as the same rate with the same burst.
+ * @param {string} text
+ */
+export const readableRate = text => text.replace(/\b(\d+)\/(\d[\d.hmµ]*s)\b/g, (rate, amount, period) => {
+  const periodMs = millis(period)
+  for (const unit of periodMs % 1000 ? ["24h", "1h", "1m", "1s"] : []) {
+    const typed = Number((amount * millis(unit) / periodMs).toFixed(3))
+    const differenceMs = Math.abs(amount * millis(unit) / typed - periodMs)
+    if (differenceMs < 1e-6 && Math.max(1, Math.floor(typed)) === Number(amount)) return `${typed}/${unit}`
+  }
+  return rate
+})
 
 /** @type {Record<string, string>} */
 const unitNames = {"1s": "s", "1m": "min", "1h": "h"}
@@ -22,7 +40,7 @@ const unitNames = {"1s": "s", "1m": "min", "1h": "h"}
  */
 export function rateOf(budget) {
   if (!budget?.rate) return undefined
-  const [amount, period] = budget.rate.split("/")
+  const [amount, period] = readableRate(budget.rate).split("/")
   return {amount: Number(amount), periodMs: millis(period), unit: unitNames[period] ?? period}
 }
 

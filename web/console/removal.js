@@ -1,14 +1,16 @@
 // The dialogs that delete a semaphore or a template. Each reads who uses it now, and says what they will lose.
 import {read, readTemplates, save, saveOnce} from "./conflicts.js"
+import {askAfter} from "./dialog.js"
 import {inForce, lowestBudget} from "./limits.js"
 import {api, at} from "./live.js"
-import {link} from "./route.js"
-import {askAfter, count, Field, html, plural, warning} from "./ui.js"
+import {hasBudgets} from "./rates.js"
+import {go, link} from "./route.js"
+import {count, Field, html, plural, warning} from "./ui.js"
 
 /** @typedef {import("./conflicts.js").Seen} Seen */
 
 /** @type {(pattern: string, name: string) => boolean} */
-function matches(pattern, name) {
+export function matches(pattern, name) {
   const [first, ...parts] = pattern.split("*")
   const last = parts.pop()
   if (last === undefined) return pattern === name
@@ -30,6 +32,17 @@ async function describeSpending(semaphore) {
   return total ? `${plural(total, "tenant has", "tenants have")} spent part of a budget` : ""
 }
 
+/** @type {(spending: string) => unknown} */
+const warnOfSpending = spending => spending && warning(`A rate or a quota is in use: ${spending}. ` +
+  "Its balance is forgotten, so callers start again with a full budget.")
+
+const TypeName = () => html`<${Field} name="typed" label="Type its name to delete it anyway" required />`
+
+/** @type {(fields: {typed?: string}, name: string) => void} fails if the form has TypeName, and another name was typed */
+function checkTypedName({typed}, name) {
+  if (typed !== undefined && typed !== name) throw new Error(`That is not its name. It is ${name}`)
+}
+
 /** Asks before it deletes the semaphore that a form has shown. */
 export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
   const {name} = seen
@@ -48,8 +61,7 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
     : html`
       ${breaks && warning(`${plural(inUse, "permit is", "permits are")} in use and ` +
         `${plural(waiting, "request waits", "requests wait")}. All of them are told that the semaphore is gone.`)}
-      ${spending && warning(`A rate or a quota is in use: ${spending}. ` +
-        "Its balance is forgotten, so callers start again with a full budget.")}
+      ${warnOfSpending(spending)}
       ${!needsName && html`<p>${idle}</p>`}
       <p>${hasTemplate ? "The next request creates it again from its template."
         : "Requests then fail, unless they name a limit or a rate, which creates it again."}</p>`
@@ -57,34 +69,51 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
     title: `Delete ${name}?`,
     body: html`${outcome}
       ${present.definition.paused && warning("It is paused. A pause of its own ends with it.")}
-      ${needsName && html`<${Field} name="typed" label="Type its name to delete it anyway" required />`}`,
+      ${needsName && html`<${TypeName} />`}`,
     verb: "Delete the semaphore",
     danger: true,
-    run: async (/** @type {{typed?: string}} */ {typed}) => {
-      if (needsName && typed !== name) throw new Error(`That is not its name. It is ${name}`)
+    run: async fields => {
+      checkTypedName(fields, name)
       await saveOnce(seen, "DELETE", undefined, {query: breaks ? "&break=true" : ""})
-      location.hash = link("")
+      go(link(""))
     },
   }
 })
 
+/** @type {(template: Seen) => Promise<string>} is describeSpending for the semaphores of a template */
+async function describeTemplatesSpending({name, definition}) {
+  if (!hasBudgets(definition)) return ""
+  const {total} = await api("GET", at("templates", name, "/balances") + "&sort=left&count=1")
+  if (total) return `${plural(total, "name has", "names have")} spent part of a budget`
+  return definition.share_budgets ? "its tenants may have spent part of their budgets" : "" // No list has them all.
+}
+
 /** Asks before it deletes the template that a form has shown. */
-export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ seen) => {
-  const {waiting = 0} = (await readTemplates()).find(template => template.name === seen.name) ?? seen
+export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) => {
+  const seen = {...inForm} // A conflict here must not let the form below save over the colleague's change.
+  const [templates, spending] = await Promise.all([readTemplates(), describeTemplatesSpending(seen)])
+  const {waiting = 0} = templates.find(template => template.name === seen.name) ?? seen
   const waiters = waiting ? `${plural(waiting, "waiting request fails", "waiting requests fail")}` : "Waiting requests fail"
+  const hasWider = templates.some(template => template.name !== seen.name && matches(template.name, seen.name))
   return {
     title: `Delete ${seen.name}?`,
     body: () => html`
+      ${warning(hasWider ? "Its names then follow a wider template, which has its own limits."
+        : "Requests for its names then fail, unless they name a limit or a rate, or another template matches.")}
+      ${warnOfSpending(spending)}
+      ${spending && hasWider && html`<p>A balance stays only if the wider template has a budget of the same name.</p>`}
       ${seen.definition.paused && [
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
         warning(`${waiters}, unless another template matches. So do new requests for a name that still has holders.`),
       ]}
-      <p>Nobody loses a lease. Requests for new names will need a limit, unless another template matches.</p>`,
+      <p>Holders keep their leases.</p>
+      ${spending && html`<${TypeName} />`}`,
     verb: "Delete the template",
     danger: true,
-    run: async () => {
+    run: async fields => {
+      checkTypedName(fields, seen.name)
       await save(seen, "DELETE")
-      location.hash = link("")
+      go(link(""))
     },
   }
 })

@@ -2,22 +2,23 @@
 // Each says beforehand whose requests it affects. None moves a pin without naming it.
 import {conflict, read, save, saveOnce, seenIn} from "./conflicts.js"
 import {Configuration, short} from "./decisions.js"
-import {api, at, useTopic} from "./live.js"
-import {bindingOf, isList, policyNames, stepFor} from "./steps.js"
-import {ask, askAfter, exact, html, Icon, Name, Pairs} from "./ui.js"
+import {ask, askAfter} from "./dialog.js"
+import {api, at, unshownWarnings, useTopic} from "./live.js"
+import {bindingOf, idOf, isList, isRepeated, patchOfStep, policyNames, stepFor, stepsOf} from "./steps.js"
+import {capitalized, exact, html, Icon, Name, Pairs} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string, step?: number}} User an item of used_by */
 /** @typedef {{sha256: string, at: string, by?: string}} Version */
 /** @typedef {Record<string, number>} Tally */
 /**
  * @typedef {{sha256: string, semaphores: string[], used_by?: User[], shadow?: boolean, calls: Tally, refused?: number,
- *   failures?: Tally, seconds?: number}} Result the counts of a version with one configuration
+ *   failures?: Tally, seconds?: number}} Result the counts of a binding
  */
 /**
  * @typedef {object} Policy
  * @property {string} name
  * @property {Version[]} versions the active version first
- * @property {string} [rollback_sha256] the version that was active before
+ * @property {string} [rollback_sha256] the version that was active before, unless a binding was rolled back from it
  * @property {User[]} used_by
  * @property {Result[]} [results]
  * @property {object} [builtin]
@@ -28,14 +29,25 @@ import {ask, askAfter, exact, html, Icon, Name, Pairs} from "./ui.js"
 /** @type {(user: User) => Promise<Seen>} reads the semaphore or the template of a binding */
 export const readOwner = user => read(user.template ? "templates" : "semaphores", user.semaphore)
 
-/** @type {(owner: Seen, binding: Binding) => object} changes the step of that name, if owner has a list of policies */
-const patchOf = (owner, binding) => ({policy: {...binding, step: isList(owner.definition.policy) ? "same" : undefined}})
+/**
+ * Changes the step that user names, or the only policy of owner. Only its number tells a repeated policy apart, and a
+ * colleague's change may have moved it. So the person must then start again after a conflict.
+ * @type {(owner: Seen, user: User, change: Binding) => Promise<any>}
+ */
+export function saveStep(owner, user, change) {
+  const {policy} = owner.definition
+  const write = isRepeated(policy, change.name ?? "") ? saveOnce : save
+  return write(owner, "PATCH", {policy: patchOfStep(policy, change, user.step)})
+}
 
 /** @type {(user: User) => string} */
 export const title = user => user.semaphore + (user.template ? " (template)" : "")
 
+/** @type {(user: User) => string} */
+export const titleWithStep = user => title(user) + (user.step ? ` (step ${user.step})` : "")
+
 /** @type {(users: User[]) => string} */
-const list = users => users.map(user => (user.shadow ? "the shadow of " : "") + title(user)).join(", ")
+const list = users => users.map(user => (user.shadow ? "the shadow of " : "") + titleWithStep(user)).join(", ")
 
 /** @type {(version?: string | null) => string} says which version a binding uses */
 export const versionText = version => version ? `pinned to ${short(version)}` : "follows the active version"
@@ -70,8 +82,9 @@ const describeUpload = version => `uploaded ${exact(version.at)}${version.by ? "
 /** @type {(policy: Policy) => User[]} the bindings that an activation switches, shadows included */
 const followers = policy => policy.used_by.filter(user => !user.version)
 
-/** @type {(policy: Policy, user: User) => User[]} */
-const otherFollowers = (policy, user) => followers(policy).filter(other => title(other) !== title(user))
+/** @type {(policy: Policy, user: User) => User[]} the followers but for the shadow of user, and the step that it replaces */
+const otherFollowers = (policy, user) => followers(policy)
+  .filter(other => title(other) !== title(user) || !other.shadow && other.step !== user.step)
 
 /** @type {(policy: Policy) => User[]} the bindings on which the active version decides, pinned or not */
 const decidedByActive = policy => usersOf(policy, policy.versions[0]).filter(user => !user.shadow)
@@ -159,11 +172,12 @@ function Reach({policy, user}) {
 
 /**
  * Says what a binding's configuration was before, as far as the events tell.
- * @param {{policy: Policy, user: User}} props
+ * @param {{policy: Policy, user: User, isAmbiguous: boolean}} props
  */
-function EarlierConfiguration({policy, user}) {
+function EarlierConfiguration({policy, user, isAmbiguous}) {
   const events = [...useTopic("events").events?.values() ?? []]
-  const last = events.findLast(e => e[user.template ? "template" : "semaphore"] === user.semaphore &&
+  // An event names a step only by its policy.
+  const last = isAmbiguous ? undefined : events.findLast(e => e[user.template ? "template" : "semaphore"] === user.semaphore &&
     (user.step ? e.previous_policy?.name === policy.name || e.reason?.includes(`policy[${policy.name}].config `)
       : e.previous_policy || /policy\.(config|name) /.test(e.reason)))
   const previous = last?.previous_policy
@@ -202,21 +216,21 @@ export const askToRollBack = askAfter(async (policy, user, forAll) => {
     : forAll ? `${title(user)} is pinned to the version at once. The rollback for all goes on afterwards.`
     : `Only ${title(user)} changes, and is pinned to the version.`
   return guarded(policy, {
-    title: `Roll back ${policy.name} on ${title(user)}?`, verb: "Roll back the binding",
+    title: `Roll back ${policy.name} on ${titleWithStep(user)}?`, verb: "Roll back the binding",
     body: () => html`<p>${outcome}${" "}
         ${offersAll && html`<button type="button" class="link" onClick=${goToAll}>Roll back for all…</button>`}</p>
       <fieldset><legend>Version</legend>${versions.map(v => html`<${Radio}
         name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${v.sha256 === preselected} />`)}
       </fieldset>
-      <${Configuration} value=${bindingOf(owner.definition, user)?.config} />
-      <${EarlierConfiguration} policy=${policy} user=${user} />`,
+      <${Configuration} value=${stepFor(owner.definition.policy, policy.name, user.step)?.config} />
+      <${EarlierConfiguration} policy=${policy} user=${user} isAmbiguous=${isRepeated(owner.definition.policy, policy.name)} />`,
     run: async ({version, config}, present) => {
-      const saved = await save(owner, "PATCH", patchOf(owner, {name: policy.name, version, config})).catch(error => {
+      const saved = await saveStep(owner, user, {name: policy.name, version, config}).catch(error => {
         if (error.field !== "config") throw error
         throw new Error(`Nothing was changed. Enter a configuration that ${short(version)} accepts (${error.message}).`)
       })
       if (forAll) return forAll.resume()
-      return activates ? activateAndUnpin(present, user, version, seenIn(owner.list, saved)) : saved
+      if (activates) await activateAndUnpin(present, user, version, seenIn(owner.list, saved))
     },
   })
 })
@@ -247,25 +261,31 @@ async function checkConfigurations(policy, version, users) {
 }
 
 /**
- * Sets the pin of each binding, and returns a warning for each that it could not change.
+ * Returns a function that reports the failure of a later part of a change. done says what the earlier parts have done.
+ * @type {(subject: string, participle: string, done?: string) => (error: any) => void}
+ */
+const warnUnless = (subject, participle, done) => error => {
+  const result = error.may_be_applied ? `it is unknown whether ${subject} was ${participle}` : `${subject} was not ${participle}`
+  unshownWarnings.add(`${done ? `${done}, but ${result}` : capitalized(result)}: ${error.message}`)
+}
+
+/**
+ * Sets the pin of each binding, and warns of each that it could not change.
  * @param {Policy} policy
  * @param {User[]} users
  * @param {string} version is empty to follow the active version
  */
 async function movePins(policy, users, version) {
-  const warnings = []
   for (const user of users) {
     try {
       const owner = await readOwner(user)
       const now = bindingOf(owner.definition, user)
       if (now?.name !== policy.name || now.version !== user.version) throw new Error("Somebody has changed it meanwhile.")
-      await save(owner, "PATCH", patchOf(owner, {name: policy.name, version}))
+      await saveStep(owner, user, {name: policy.name, version})
     } catch (error) {
-      const wanted = version ? `changed to ${short(version)}` : "removed"
-      warnings.push(`The pin of ${title(user)} was not ${wanted}: ${/** @type {Error} */ (error).message}`)
+      warnUnless(`the pin of ${titleWithStep(user)}`, version ? `changed to ${short(version)}` : "removed")(error)
     }
   }
-  return warnings
 }
 
 /**
@@ -280,7 +300,7 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
   const deciding = decidedByActive(policy)
   const refused = await refusedBy(policy, version.sha256, deciding)
   const pins = deciding.filter(user => user.version)
-  const unpins = usersOf(policy, version).filter(user => !user.shadow && wentAhead.map(title).includes(title(user)))
+  const unpins = usersOf(policy, version).filter(user => !user.shadow && wentAhead.map(idOf).includes(idOf(user)))
   const stay = policy.used_by.filter(user => user.version && !pins.includes(user) && !unpins.includes(user))
   const rollBackAlone = (/** @type {User} */ user) => askToRollBack(policy, user, {
     version,
@@ -288,7 +308,7 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
   })
   const warning = html`<p class="warned"><${Icon} of="warn" />
       <span><b>${to} refuses the configuration of these bindings.</b> Roll back each of them first.</span></p>
-    <ul class="refusals">${refused.map(user => html`<li key=${title(user)}><${Name} of=${title(user)} />
+    <ul class="refusals">${refused.map(user => html`<li key=${idOf(user)}><${Name} of=${titleWithStep(user)} />
       <button type="button" class="small" onClick=${() => rollBackAlone(user)}>Roll back…</button></li>`)}</ul>`
   const dialogTitle = `Roll back ${name} to ${to} for all?`
   if (refused.some(user => !user.version)) { // The server would refuse the activation.
@@ -312,9 +332,8 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
         if (error.status !== 403) throw error
         throw new Error(`${error.message}. To roll back one binding, use “Roll back…” in its row.`)
       })
-      const unmoved = await movePins(policy, form.pins ? pins : [], version.sha256)
-      const warnings = [...unmoved, ...await movePins(policy, unpins, "")]
-      return warnings.length > 0 && {warnings}
+      await movePins(policy, form.pins ? pins : [], version.sha256)
+      await movePins(policy, unpins, "")
     },
   })
 })
@@ -328,15 +347,10 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
  * @param {Seen} owner the semaphore or the template of user, with the pin
  */
 function activateAndUnpin(policy, user, sha256, owner) {
-  const warn = (/** @type {string} */ failure) => (/** @type {Error} */ error) =>
-    ({warnings: [`${title(user)} is now pinned to ${short(sha256)}, but ${failure}: ${error.message}`]})
-  const unpin = () => save(owner, "PATCH", patchOf(owner, {name: policy.name, version: ""}))
-    .catch(warn("the pin was not removed after the activation"))
-  const finish = async (/** @type {{warnings?: string[]}} */ activated) => {
-    const warnings = [activated, await unpin()].flatMap(answer => answer?.warnings ?? [])
-    return warnings.length > 0 && {warnings}
-  }
-  return activate(policy, sha256).then(finish, warn("that version was not activated"))
+  const pinned = `${title(user)} is now pinned to ${short(sha256)}`
+  const unpin = () => saveStep(owner, user, {name: policy.name, version: ""})
+    .catch(warnUnless("the pin", "removed after the activation", pinned))
+  return activate(policy, sha256).then(unpin, warnUnless("that version", "activated", pinned))
 }
 
 /**
@@ -348,6 +362,8 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
   const {policy: bound, shadow} = owner.definition
   const present = stepFor(bound, policy.name)
   const step = isList(bound) ? present ? "same" : "last" : undefined
+  const number = isList(bound) ? stepsOf(bound).findIndex(other => other.name === policy.name) + 1 : undefined
+  const user = {...comparison, step: number} // This is the binding that the shadow becomes.
   const sha256 = shadow?.name === policy.name && versionOf(policy, shadow.version)?.sha256
   if (!sha256) throw new Error(`Somebody has removed or replaced the shadow of ${title(comparison)}.`)
   const {name, config = "", on_fault = "", timeout = null, isolation = ""} = shadow // A PATCH keeps what it does not name.
@@ -367,15 +383,14 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
         Timeout: timeout ?? "50ms",
         Isolation: isolations[isolation] ?? isolations[""],
       }} />
-      ${activates && html`<${Reach} policy=${policy} user=${comparison} />`}
+      ${activates && html`<${Reach} policy=${policy} user=${user} />`}
       ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
     run: async ({reach}, presentPolicy) => {
       const binding = {name, version, config, on_fault, timeout, isolation, step}
-      if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, comparison))
-      const saved = await saveOnce(owner, "PATCH", {policy: binding, shadow: null})
-      if (!activates || reach === "pin") return saved
-      return activateAndUnpin(presentPolicy, comparison, sha256, seenIn(owner.list, saved))
+      if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, user))
+      const saved = await saveOnce(owner, "PATCH", {policy: patchOfStep(bound, binding), shadow: null})
+      if (activates && reach !== "pin") await activateAndUnpin(presentPolicy, user, sha256, seenIn(owner.list, saved))
     },
   })
 })

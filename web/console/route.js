@@ -1,5 +1,6 @@
 // Where one is: #/semaphores/db?sort=… The pages are found by the first part, filters stand behind the question mark.
 import {signal} from "@preact/signals"
+import {leaveDialogs} from "./dialog.js"
 
 /** @param {string} text a name in an address, which somebody may have typed without escapes, as in #/semaphores/100% */
 function decode(text) {
@@ -17,11 +18,21 @@ const read = () => {
 }
 
 export const route = signal(read())
-addEventListener("hashchange", () => {
+
+function follow() {
   const {page, name} = read()
   if (page !== route.value.page || name !== route.value.name) scrollTo(0, 0)
   route.value = read()
-})
+}
+
+// A person who leaves a page leaves its dialogs too. The browser has changed the address already, so staying means going there again.
+addEventListener("hashchange", ({oldURL}) => leaveDialogs() ? follow() : history.pushState(null, "", oldURL))
+
+/** @param {string} address of the page to which a change leads. The dialog that reports on the change stays open. */
+export function go(address) {
+  history.pushState(null, "", address)
+  follow()
+}
 
 // link makes the address of a page. Names may have any characters.
 export function link(page, name, query) {

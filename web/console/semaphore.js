@@ -1,21 +1,23 @@
 // The page of a semaphore: how it is, who holds its permits, who waits, and how the last minutes were.
 import {useMemo, useState} from "preact/hooks"
+import {Budgets} from "./budgets.js"
 import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {addedLimitUse, Budgets, inForce, limitOf, lowestBudget, NamedSlots, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
+import {addedLimitUse, inForce, limitOf, lowestBudget, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
-import {formatFor, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
+import {formatFor, hasBudgets, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
+import {NamedSlots} from "./slots.js"
 import {isList, stepsOf} from "./steps.js"
 import {isListed} from "./syntax.js"
 import {Table} from "./table.js"
 import {Tenants} from "./tenants.js"
 import {clock, compact, count, Empty, faint, html, Icon, millis, Name, Pairs, plural, Since, span, sum, Tag, Unknown, Until} from "./ui.js"
 
-const words = duration => span(millis(duration))
+export const words = duration => span(millis(duration))
 
 export const Marks = ({of: {status, definition}}) => html`
   ${status.denies_everybody && html`<${Tag} icon="warn">denies everybody<//>`}
@@ -32,6 +34,25 @@ export const Marks = ({of: {status, definition}}) => html`
 export const pauseFacts = pause => ({
   Paused: pause && html`<${Since} at=${new Date(pause.at)} ago=" ago" />${pause.by && ` by ${pause.by}`}`,
   Because: pause?.reason,
+})
+
+/** @type {(binding?: object) => unknown} */
+const policy = of => of && stepsOf(of).map(({name}, i) => html`${i > 0 && ", then "}<a href=${link("policies", name)}>${name}</a>`)
+
+/** @type {(definition: Record<string, any>) => object} the settings that the pages of a semaphore and of a template show alike */
+export const settingFacts = d => ({
+  hold_max: d.hold_max !== "0s" && words(d.hold_max),
+  min_hold: d.min_hold !== "0s" && words(d.min_hold),
+  share_by: d.share_by,
+  share_max: d.share_max > 0 && plural(d.share_max, "permit"),
+  [isList(d.policy) ? "Policies" : "Policy"]: policy(d.policy),
+  Shadow: policy(d.shadow),
+})
+
+/** @type {(of: {changed_at?: string, changed_by?: string, definition: {description?: string}}) => object} */
+export const originFacts = of => ({
+  Changed: of.changed_at && html`<${Since} at=${new Date(of.changed_at)} ago=" ago" />${of.changed_by && ` by ${of.changed_by}`}`,
+  For: of.definition.description,
 })
 
 /**
@@ -65,7 +86,6 @@ function Current() {
   const leases = [...state.leases.values()].filter(lease => !lease.cooling)
   const {definition: d} = s
   const isRate = isRateLimit(d) // Its callers mostly consume, so it seldom has holders or waiters.
-  const policy = of => of && stepsOf(of).map(({name}, i) => html`${i > 0 && ", then "}<a href=${link("policies", name)}>${name}</a>`)
   return html`
     <header class="title">
       <div>
@@ -91,15 +111,9 @@ function Current() {
       "Disabled slots": !d.slots && d.disabled_slots?.join(", "),
       TTL: (!isRate || leases.length > 0) && words(d.ttl),
       "Usually held": !isRate && history?.usual_hold_ms && ms(history.usual_hold_ms),
-      hold_max: d.hold_max !== "0s" && words(d.hold_max),
-      min_hold: d.min_hold !== "0s" && words(d.min_hold),
-      share_by: d.share_by,
-      share_max: d.share_max > 0 && plural(d.share_max, "permit"),
-      [isList(d.policy) ? "Policies" : "Policy"]: policy(d.policy),
-      Shadow: policy(d.shadow),
+      ...settingFacts(d),
       ...pauseFacts(s.status.pause),
-      Changed: s.changed_at && html`<${Since} at=${new Date(s.changed_at)} ago=" ago" />${s.changed_by && ` by ${s.changed_by}`}`,
-      For: d.description,
+      ...originFacts(s),
       Leases: isRate && !leases.length && html`<a href=${toHistory(name)}>Who held it before?</a>`,
     }} />
     <div class="sections">
@@ -183,7 +197,7 @@ function whatIsLeft(semaphore) {
   const {status: {available}, definition: d} = semaphore
   if (!isRateLimit(d)) return available === d.limit ? "Free." : `${count(available)} of ${count(d.limit)} free.`
   const budget = lowestBudget(semaphore)
-  if (!budget) return "Each tenant has its own budgets."
+  if (!budget) return hasBudgets(d) ? "Each tenant has its own budgets." : "Nothing limits it."
   const show = formatFor(budget.burst)
   return `${show(budget.balance)} of ${show(budget.burst)} ${budget.name} left.`
 }

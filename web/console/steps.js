@@ -15,9 +15,36 @@ export const isList = binding => stepsOf(binding).length > 1
 /** @type {(binding?: Binding) => string} such as "builtin:hours, gold" */
 export const policyNames = binding => stepsOf(binding).map(step => step.name).join(", ")
 
-/** @type {(binding: Binding | undefined, name: string) => Binding | undefined} what binding that policy replaces */
-export const stepFor = (binding, name) =>
-  isList(binding) ? stepsOf(binding).find(step => step.name === name) : binding
+/** @type {(binding: Binding | undefined, name: string) => boolean} whether a list has a policy more than once */
+export const isRepeated = (binding, name) => stepsOf(binding).filter(step => step.name === name).length > 1
+
+/**
+ * Returns the step of a list that has a policy, or the single binding that the policy would replace. If the list repeats
+ * the policy, number tells its steps apart, as in used_by. Without a number, the first of them is meant.
+ * @type {(binding: Binding | undefined, name: string, number?: number) => Binding | undefined}
+ */
+export function stepFor(binding, name, number) {
+  if (!isList(binding)) return binding
+  const isMeant = (/** @type {number} */ i) => !number || !isRepeated(binding, name) || i + 1 === number
+  return stepsOf(binding).find((step, i) => step.name === name && isMeant(i))
+}
+
+/**
+ * Returns the field policy of a PATCH that changes the step which stepFor finds. With the step "remove", it removes that.
+ * The server finds a step only by its name, so a list that repeats the name is sent whole.
+ * @type {(binding: Binding | undefined, change: Binding, number?: number) => Binding | null}
+ */
+export function patchOfStep(binding, {step: action = "same", ...change}, number) {
+  if (!isList(binding)) return action === "remove" ? null : change
+  if (!isRepeated(binding, change.name)) return {...change, step: action}
+  const steps = stepsOf(binding)
+  const at = number ? number - 1 : steps.findIndex(step => step.name === change.name)
+  if (steps[at]?.name !== change.name) throw new Error(`Step ${number} is no longer ${change.name}. Nothing was changed.`)
+  return action === "remove" ? steps.toSpliced(at, 1) : steps.with(at, {...steps[at], ...change})
+}
+
+/** @type {(user: {semaphore: string, template?: boolean, shadow?: boolean, step?: number}) => string} tells the items of used_by apart */
+export const idOf = ({semaphore, template, shadow, step}) => JSON.stringify([semaphore, template, shadow, step])
 
 /**
  * Returns the binding that an item of a policy's used_by stands for.

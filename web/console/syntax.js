@@ -119,14 +119,15 @@ export function readBudgets(fields) {
 /**
  * writeBudgets returns the fields that readBudgets reads.
  * @param {{budgets?: Budgets, share_budgets?: Record<string, Budgets>}} definition
+ * @param {(rate: string) => string} [writeRate]
  * @returns {Record<string, string>}
  */
-export function writeBudgets({budgets = {}, share_budgets: shares = {}}) {
+export function writeBudgets({budgets = {}, share_budgets: shares = {}}, writeRate = String) {
   /** @type {Record<string, string[]>} */
   const fields = {budgets: [], quotas: [], share_budgets: [], share_quotas: []}
   const add = (/** @type {Budgets} */ of, owner = "", prefix = "") => {
     for (const [name, {rate, quota, per, ...options}] of Object.entries(of)) {
-      const parts = [`${prefix}${name}=${rate || `${quota}/${per}`}`, ...Object.entries(options).map(option => option.join("="))]
+      const parts = [`${prefix}${name}=${rate ? writeRate(String(rate)) : `${quota}/${per}`}`, ...Object.entries(options).map(option => option.join("="))]
       fields[owner + (rate ? "budgets" : "quotas")].push(parts.join(","))
     }
   }

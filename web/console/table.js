@@ -1,15 +1,16 @@
 // Tables whose rows change all the time without getting in the way: while the pointer or the focus is in one, its order holds still.
 import {Component} from "preact"
 import {useRef, useState} from "preact/hooks"
+import {dialogs} from "./dialog.js"
 import {route, setQuery} from "./route.js"
-import {count, dialog, html} from "./ui.js"
+import {count, html, utc} from "./ui.js"
 
 export const pageSize = 60
 
-// Row is drawn again only when its item is another one.
+// Row is drawn again only when its item, its columns or the time zone have changed.
 class Row extends Component {
   shouldComponentUpdate(next) {
-    return next.item !== this.props.item || next.columns !== this.props.columns
+    return next.item !== this.props.item || next.columns !== this.props.columns || next.utc !== this.props.utc
   }
 
   render({item, columns}) {
@@ -19,6 +20,12 @@ class Row extends Component {
 
 const {compare: alphabetic} = new Intl.Collator("en", {numeric: true}) // localeCompare took a second for 10,000 rows
 const compare = (a, b) => typeof a === "string" ? alphabetic(a, b) : a - b
+
+/** @type {(ids: unknown[]) => string[]} numbers the ids that repeat, so that no row can take the place of another */
+function uniqueKeys(ids) {
+  const repeats = new Map()
+  return ids.map(id => `${repeats.set(id, (repeats.get(id) ?? 0) + 1).get(id)} ${id}`)
+}
 
 // Table shows items in columns: {title, cell, class, width, sort}. sort is the value to sort by, the largest first where down is set. The
 // columns must be the same array each time. head stands above the table, the children on its right, and foot below.
@@ -42,9 +49,9 @@ export function Table({label, items, columns, id = item => item.name, order = ""
     const values = new Map(items.map(item => [item, column.sort(item)]))
     rows = items.toSorted((a, b) => sign * compare(values.get(a), values.get(b)) || compare(id(a), id(b)))
   }
-  const sorted = rows.map(id)
+  const sorted = uniqueKeys(rows.map(id))
   let moved = 0
-  if ((held.pointer || held.focus || dialog.value) && held.sort === sort) {
+  if ((held.pointer || held.focus || dialogs.value.length) && held.sort === sort) {
     const byKey = new Map(rows.map((item, i) => [sorted[i], item]))
     const known = new Set(held.keys)
     held.keys = [...held.keys.filter(key => byKey.has(key)), ...sorted.filter(key => !known.has(key))]
@@ -90,7 +97,8 @@ export function Table({label, items, columns, id = item => item.name, order = ""
       onPointerEnter=${e => e.pointerType === "mouse" && hold({pointer: true})} onPointerLeave=${() => hold({pointer: false})}
       onFocusIn=${() => hold({focus: true})} onFocusOut=${e => e.currentTarget.contains(e.relatedTarget) || hold({focus: false})}>
       <thead role="rowgroup"><tr role="row">${columns.map(header)}</tr></thead>
-      <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map(item => html`<${Row} key=${id(item)} ...${{item, columns}} />`)}</tbody>
+      <tbody role="rowgroup">${(paged ? rows : rows.slice(first, last)).map((item, i) => html`
+        <${Row} key=${held.keys[paged ? i : first + i]} utc=${utc.value} ...${{item, columns}} />`)}</tbody>
     </table>
     ${(foot || first > 0 || last < total) && html`<div class="foot">${foot}
       <span class="actions">

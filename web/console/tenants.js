@@ -1,8 +1,10 @@
 // The tenants on the page of a semaphore. The server lists the busiest, the lowest balances and the largest costs
 // separately. This file joins the three lists, so that each tenant has one row.
 import {useEffect, useState} from "preact/hooks"
+import {escapeControls} from "./bidi.js"
+import {refill} from "./budgets.js"
 import {Bar, capacityOf, shareName, sharesShown, toppedUp} from "./limits.js"
-import {api, at, useAnswer} from "./live.js"
+import {api, at, may, useAnswer} from "./live.js"
 import {Table} from "./table.js"
 import {compact, count, faint, html, span, sum} from "./ui.js"
 
@@ -37,15 +39,15 @@ function useNamesByHash(names) {
 /**
  * useLowestBalances polls for the tenants that have the smallest fraction of their own budgets left.
  * @param {Semaphore} semaphore
- * @param {string} prefix of their names
+ * @param {string} search a part of their names
  * @param {number} size of the page
  * @param {Tenant[]} named the tenants of the other lists, which have whole names
  * @returns {{lowest: Tenant[], total: number, error?: Error}} total also counts the balances beyond the page
  */
-function useLowestBalances({name, definition}, prefix, size, named) {
+function useLowestBalances({name, definition}, search, size, named) {
   const none = {items: [], total: 0}
   const [page, setPage] = useState(none)
-  const query = `&sort=left&count=${size}&prefix=${encodeURIComponent(prefix)}`
+  const query = `&sort=left&count=${size}&search=${encodeURIComponent(search)}`
   const path = definition.share_budgets && at("semaphores", name, "/balances") + query
   const error = useAnswer(async (/** @type {() => boolean} */ wanted) => {
     const answer = path ? await api("GET", path) : none
@@ -104,12 +106,13 @@ const permitColumns = [
   },
 ]
 
-/** @type {import("./limits.js").Column[]} */
-const balanceColumns = [
+/** @type {(semaphore: Semaphore) => import("./limits.js").Column[]} No refill can name the tenant without a name. */
+const balanceColumns = semaphore => [
   {title: "Balance", class: "at-4", cell: t => lines(t.budgets.flatMap(remaining))},
   {
     title: "Used", class: "at-5",
-    cell: t => t.budgets.length ? html`<${Bar} left=${t.left} />` : faint(""),
+    cell: t => t.budgets.length ? html`<div class="rate"><${Bar} left=${t.left} />${t.name && may("operate") && html`
+      <button class="small quiet" aria-label="Refill ${escapeControls(t.name)}" onClick=${() => refill(semaphore, t.name)}>Refill…</button>`}</div>` : faint(""),
   },
 ]
 
@@ -122,10 +125,10 @@ const costColumn = ms => ({
 /** @param {{of: Semaphore, history?: any}} props */
 export function Tenants({of, history}) {
   const {definition, status: {shares = [], share_count: busy = 0}} = of
-  const [prefix, setPrefix] = useState("")
+  const [search, setSearch] = useState("")
   const [size, setSize] = useState(sharesShown)
   const costly = rankByCost(history?.share_cost)
-  const {lowest, total, error} = useLowestBalances(of, prefix, size, [...costly, ...shares])
+  const {lowest, total, error} = useLowestBalances(of, search, size, [...costly, ...shares])
 
   // The status comes last, because its balances are the newest.
   const known = new Map()
@@ -133,25 +136,25 @@ export function Tenants({of, history}) {
     known.set(tenant.name, {...known.get(tenant.name), ...tenant})
   }
   const rankings = /** @type {Tenant[][]} */ ([lowest, shares.slice(0, busy), costly])
-    .map(list => list.map(tenant => tenant.name).filter(name => name.startsWith(prefix)))
+    .map(list => list.map(tenant => tenant.name).filter(name => name.toLowerCase().includes(search.toLowerCase())))
   const names = new Set(rankings.flatMap(list => list.slice(0, size)))
   const rows = [...names].map(name => rowOf(known.get(name), of))
     .sort((a, b) => (b.waiting ?? 0) - (a.waiting ?? 0) || a.left - b.left)
 
   const columns = [...permitColumns]
-  if (definition.share_budgets) columns.push(...balanceColumns)
+  if (definition.share_budgets) columns.push(...balanceColumns(of))
   if (costly.length) columns.push(costColumn(history.share_cost_ms))
   const available = Math.max(total, new Set(rankings.flat()).size)
-  const all = Math.max(available, prefix ? 0 : busy)
+  const all = Math.max(available, search ? 0 : busy)
   const which = all > rows.length && `, the ${count(rows.length)} that use the most of at least ${count(all)}`
   const head = html`<h2>Tenants</h2><p>told apart by <code>${definition.share_by}</code>${which}</p>`
-  const none = prefix ? `No active tenant was found whose name begins with “${prefix}”.` : "No tenant is active."
+  const none = search ? `No active tenant was found with “${search}” in its name.` : "No tenant is active."
   const hasMore = available > rows.length && size < balancesMax
   const more = hasMore && html`<button class="plain" onClick=${() => setSize(size * 10)}>Show more</button>`
   return html`<section class="compact tenants ${rows.length ? "" : "headless"}">
     <${Table} label="Tenants" items=${rows} columns=${columns} head=${head}>
       <input type="search" name="tenant" aria-label="Find a tenant" placeholder="Find a tenant"
-        onInput=${(/** @type {any} */ e) => setPrefix(e.target.value)} />
+        onInput=${(/** @type {any} */ e) => setSearch(e.target.value)} />
     <//>
     <p class="hint">${error?.message ?? (rows.length ? more : none)}</p>
   </section>`

@@ -81,7 +81,7 @@ export function TryIt() {
     <section>
       <h1>Try it</h1>
       <p class="answer" role="status">${mishap.value && html`<b class="warn">${mishap.value.title}</b> ${mishap.value.text}<br />`}
-        <${Answer} ...${{own, last, blind, waiting: status.waiting, free: status.available, all: definition.limit}} /></p>
+        <${Answer} ...${{own, last, blind, paused: definition.paused, waiting: status.waiting, free: status.available, all: definition.limit}} /></p>
       <div class="buttons">
         <button class="main large" onClick=${() => last ? give(last) : take()}>
           ${!last ? "Take a permit" : last.lease ? "Release my permit" : "Leave the queue"}</button>
@@ -117,13 +117,15 @@ export function TryIt() {
   </div>`
 }
 
-function Answer({own, last, blind, free, all, waiting}) {
+function Answer({own, last, blind, paused, free, all, waiting}) {
+  const pause = paused && `An operator has paused ${semaphore}, so nobody gets a permit until grants are resumed.`
   if (last && !last.lease) {
     if (last.ahead === undefined) return "Asking…"
+    if (paused) return html`<b>You wait.</b> ${pause}`
     return html`<b>You wait.</b> ${last.ahead ? `${plural(last.ahead, "request is", "requests are")} ahead of yours.` : "You are the next."}
       ${last.turn && ` It should be your turn at about ${clock(last.turn)}.`}`
   }
-  const rest = blind || all === limitMax ? "" : free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
+  const rest = paused ? pause : blind || all === limitMax ? "" : free > 0 ? `${free} of ${all} permits ${free === 1 ? "is" : "are"} free.`
     : `All ${all} permits are taken${waiting ? `, and ${plural(waiting, "waits", "wait")}` : ""}.`
   return own.length ? html`<b>You hold slot ${own.flatMap(lease => lease.slots).join(" and ")}.</b> ${rest}` : html`<b>${rest || "You hold no permit."}</b>`
 }
@@ -146,7 +148,7 @@ function Slot({slot, time, leases, own}) {
       <strong><${Who} of=${lease.holder} /></strong>
       <small>held ${span(time - heldSince(lease))}${lease.revoked && ", revoked"}</small></div>`}
     ${past.value.filter(hold => hold.slot === slot).map(({holder, from, to}) => html`
-      <div key=${from} class="hold ended" style=${px(down(to) + 4, down(from))}><small><${Who} of=${holder} /></small></div>`)}
+      <div class="hold ended" style=${px(down(to) + 4, down(from))}><small><${Who} of=${holder} /></small></div>`)}
   </div>`
 }
 

@@ -1,6 +1,6 @@
-// Words, marks and dialogs that all pages use.
+// Words and marks that all pages use.
 import {signal} from "@preact/signals"
-import {useEffect, useRef, useState} from "preact/hooks"
+import {useState} from "preact/hooks"
 import htm from "htm"
 import {createElement} from "./bidi.js"
 import {copy} from "./clipboard.js"
@@ -31,7 +31,8 @@ export function micros(ns) {
 export const {format: count} = new Intl.NumberFormat("en") // toLocaleString took as long as all of Preact
 export const {format: compact} = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3})
 export const plural = (n, one, many = one + "s") => `${count(n)} ${n === 1 ? one : many}`
-export const sentence = text => text[0].toUpperCase() + text.slice(1).replace(/\.?$/, ".") // of what a server says
+export const capitalized = text => text[0].toUpperCase() + text.slice(1)
+export const sentence = text => capitalized(text).replace(/(?<![.?!])$/, ".") // of what a server says
 // Names may have backticks too. So a backtick ends no code if a command has it in quotes, or begins after it.
 const codeSpan = /`(permitd (?:'[^']*'|\\['\\]|[^`'\\])+|[^`]+)`(?!permitd )/
 /** @type {(text: string) => unknown[]} sets the `commands` in a text of the server as code */
@@ -124,81 +125,6 @@ export function Copy({text}) {
     setTimeout(() => setLabel("Copy"), 2000)
   }
   return html`<button class="plain" onClick=${click}><${Icon} of=${label === "Copied" ? "done" : "copy"} />${label}</button>`
-}
-
-// dialog is what asks for a confirmation: {title, verb, run, body, danger}. Updates of the page below do not touch it.
-// A body that is a function gets the latest error as a property, which has it drawn again after a conflict.
-export const dialog = signal(null)
-export const ask = options => dialog.value = options
-
-/**
- * askAfter makes a function that opens the dialog which prepare returns, or says why prepare has failed.
- * A late answer never replaces a dialog that was opened meanwhile.
- * @template {unknown[]} A
- * @param {(...args: A) => Promise<object>} prepare
- * @returns {(...args: A) => Promise<void>}
- */
-export const askAfter = prepare => async (...args) => {
-  const before = dialog.peek()
-  const asked = await prepare(...args)
-    .catch(error => ({title: "The dialog cannot be opened", body: html`<${Refusal} error=${error} />`}))
-  if (!dialog.peek() || dialog.peek() === before) ask(asked)
-}
-
-/**
- * Refusal shows an error. A conflict also lists what has changed. Its checkbox keeps a double click from confirming that unread.
- * @param {{error: Error & {changes?: string[], mayContinue?: boolean}}} props
- */
-const Refusal = ({error: {message, changes, mayContinue}}) => html`<div class="refusal" role="alert">
-  <p class="refused"><${Icon} of="bad" />${message}</p>
-  ${changes && html`<ul>${changes.map(change => html`<li>${change}</li>`)}</ul>
-    ${mayContinue ? html`<${Field} type="checkbox" required label="Apply my change on top of this"
-      hint="Nothing was saved yet. Where you both changed the same setting, yours wins." />`
-      : html`<p>Nothing was saved. Cancel, and start again.</p>`}`}</div>`
-
-// Each question has its own state and element. So it inherits no error, and the late close event of one cannot close the next.
-export const Dialog = () => dialog.value && html`<${Question} key=${dialog.value} asked=${dialog.value} />`
-
-function Question({asked}) {
-  const ref = useRef()
-  const [error, setError] = useState(null)
-  const [busy, setBusy] = useState(false)
-  useEffect(() => {
-    ref.current.showModal()
-    // Typing goes to the first field. If there is none, or the act is dangerous, Enter cancels.
-    const field = asked.danger ? null : ref.current.querySelector("input, .fields textarea, select:invalid")
-    const first = ref.current.querySelector("[type=radio]:checked") ?? field ?? ref.current.querySelector("footer button")
-    first.focus()
-    field?.select?.()
-  }, [])
-  useEffect(() => { // in a long form, the error would be out of sight
-    if (error) ref.current?.querySelector("form > .refusal").scrollIntoView({block: "nearest"})
-  }, [error])
-  const run = async event => {
-    event.preventDefault()
-    setBusy(true)
-    try {
-      const answer = await asked.run(Object.fromEntries(new FormData(event.target)))
-      if (answer?.warnings) {
-        ask({title: "Saved, with warnings", body: answer.warnings.map(warning)})
-      }
-      if (dialog.peek() === asked) ref.current.close()
-    } catch (error) {
-      setError(error)
-    }
-    setBusy(false)
-  }
-  return html`<dialog ref=${ref} aria-labelledby="dialog-title" onClose=${() => { if (dialog.peek() === asked) dialog.value = null }}>
-    <form onSubmit=${run}>
-      <h2 id="dialog-title">${asked.title}</h2>
-      ${typeof asked.body === "function" ? html`<${asked.body} error=${error} />` : asked.body}
-      ${error && html`<${Refusal} key=${error} error=${error} />`}
-      <footer>
-        <button type="button" onClick=${() => ref.current.close()}>${asked.verb ? "Cancel" : "Close"}</button>
-        ${asked.verb && html`<button class=${asked.danger ? "danger" : "main"} disabled=${busy}>${asked.verb}</button>`}
-      </footer>
-    </form>
-  </dialog>`
 }
 
 export const Field = ({label, hint, lines = false, ...input}) => html`<label class="field">

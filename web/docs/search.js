@@ -13,12 +13,14 @@ const fillers = new Set(`a an the i my me we our us you your he she it its they 
 const everydayWords = {
 	acquire: "grab obtain claim",
 	authentication: "password login credentials",
+	binding: "unbind",
 	compared: "versus vs better alternative",
 	console: "gui interface",
 	crash: "die dies died dead killed",
 	delete: "rid remove purge",
 	environment: "staging prod",
 	fairness: "hog monopolize greedy starve",
+	go: "golang",
 	hold: "own owner",
 	immediately: "instantly away",
 	memory: "ram oom",
@@ -36,6 +38,7 @@ const everydayWords = {
 	unreachable: "reach offline outage",
 }
 const input = /** @type {HTMLInputElement} */ (document.querySelector("[name=search]"))
+const menu = /** @type {HTMLDetailsElement} */ (document.querySelector("#menu"))
 const [found, title, list, article] = /** @type {HTMLElement[]} */ (["#found", "#found h1", "#found ol", "article"].map(s => document.querySelector(s)))
 
 /** @returns {Promise<Passage[]>} */
@@ -99,6 +102,7 @@ let loading
 async function showResults() {
 	found.hidden = !input.value.trim()
 	article.hidden = !found.hidden
+	if (found.hidden) return
 	try {
 		const search = await (loading ??= loadSearch())
 		const results = search(input.value).slice(0, resultsMax)
@@ -110,10 +114,30 @@ async function showResults() {
 	}
 }
 
-input.addEventListener("input", showResults)
+/** articleScroll is how far the page was scrolled before the results replaced it. */
+let articleScroll = 0
+
+input.addEventListener("input", () => {
+	const showedArticle = found.hidden
+	if (showedArticle) articleScroll = scrollY
+	showResults()
+	if (!found.hidden || !showedArticle) scrollTo(0, found.hidden ? articleScroll : 0)
+	if (!found.hidden) menu.open = false // On a phone, the open menu would push the results below the screen.
+	history.replaceState({query: input.value}, "")
+})
+
+/** restoreQuery shows the query that was typed at this entry of the browser's history. */
+function restoreQuery() {
+	input.value = history.state?.query ?? ""
+	showResults()
+}
+
+addEventListener("popstate", restoreQuery)
+addEventListener("pageshow", () => history.state && restoreQuery())
 input.addEventListener("keydown", event => event.key === "Enter" && list.querySelector("a")?.click())
 list.addEventListener("click", event => {
 	if (!(event.target instanceof HTMLAnchorElement)) return
+	if (event.target.href === location.href) history.replaceState(null, "") // This entry stays the current one.
 	input.value = "" // the result may be on this page, which is not loaded again
 	showResults()
 })

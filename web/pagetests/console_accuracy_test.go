@@ -12,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/policies/wasm/wasmtest"
 )
 
@@ -33,7 +34,7 @@ func (v *browserTab) look(name string) {
 
 // The list of db asks builtin:weights twice. The first step denies free users, and the second makes large requests
 // heavier than the limit.
-func TestEachBindingOfASemaphoreHasItsOwnCounts(t *testing.T) {
+func TestEachBindingOfASemaphoreHasItsOwnCountsAndDialogs(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	step := func(config string) string {
@@ -56,9 +57,22 @@ func TestEachBindingOfASemaphoreHasItsOwnCounts(t *testing.T) {
 	v.waitUntil(`document.querySelectorAll(".decisions li").length === 3`)
 	v.waitForText("refused: 20 permits", "weight_exceeds_limit: the weight 20 is above the limit of 10")
 	v.look("too-heavy")
+
+	// The dialogs of the second step show and change that step, although both steps have the same policy.
+	v.clickBeside(".bindings", "step 2", "Settings…")
+	v.awaitField("config", "attribute size\nlarge 20\n* 1")
+	v.fillField("config", "attribute size\n* 3")
+	v.look("second-step")
+	v.submitDialog("Save the binding")
+	s.assertDecisions(map[string]string{"db": "3"})
+	v.clickBeside(".bindings", "step 2", "Unbind…")
+	v.waitForElementTexts("dialog .output", "attribute size\n* 3")
+	v.click("Unbind the policy")
+	v.waitForElementTexts(".bindings td.name", "db")
+	expectParts(t, s.mustRequest("GET", "semaphores/db", ""), `"config":"attribute tier\nfree 0\n* 1"`)
 }
 
-func TestARefusedUploadBeginsWithItsCauseAndItsRemedy(t *testing.T) {
+func TestAFailedUploadSaysWhyOrThatItsResultIsUnknown(t *testing.T) {
 	t.Parallel()
 	m := &wasmtest.Builder{Memories: [][]byte{{0, 1}}}
 	m.Export("memory", 2, 0)
@@ -76,6 +90,28 @@ func TestARefusedUploadBeginsWithItsCauseAndItsRemedy(t *testing.T) {
 		"The module fails on the sample requests: find the fault with permitd policy eval FILE, and upload it again.")
 	v.waitForText("unreachable")
 	v.look("refused")
+
+	upload := func(file, content, name string) {
+		t.Helper()
+		path := testenv.WriteFile(t, filepath.Join(t.TempDir(), file), content)
+		v.runActions(chromedp.SetUploadFiles(chromedp.CSS("[type=file]"), []string{path}))
+		v.typeInto("name", name)
+		v.click("Upload")
+	}
+	module, _ := constantPolicy(1)
+	upload("package.json", `{"name":"gold"}`, "gold")
+	v.waitForText("package.json was refused", "another kind of file")
+	upload("empty.wasm", "", "gold")
+	v.waitUntil(`document.querySelector("article p").innerText.endsWith("is the file empty?")`)
+	upload("large.wasm", strings.Repeat("x", policies.ModuleMax+1), "gold")
+	v.waitForText("The body may have up to 8 MiB")
+	upload("blank.wasm", module, " ")
+	v.waitForText("blank.wasm was refused", "only of spaces")
+
+	v.loseAnswer(`request.method === "PUT"`)
+	upload("gold.wasm", module, "gold")
+	v.waitForText("The result of uploading gold.wasm is unknown", "not bound")
+	v.look("unknown")
 }
 
 func TestTryItGivesUpARevokedPermitAndKnowsItsOwnTab(t *testing.T) {
@@ -106,6 +142,10 @@ func TestTryItGivesUpARevokedPermitAndKnowsItsOwnTab(t *testing.T) {
 	v.waitForElementTexts(".hold strong", "Another tab", "This tab", "Another tab")
 	v.waitForElementTexts(".in-line li:first-child bdi, .in-line a", "This tab", "and 2 more")
 	v.look("queue")
+
+	s.mustRequest("PATCH", "semaphores/playground", "paused=true")
+	v.waitForText("You wait. An operator has paused playground")
+	v.look("paused")
 }
 
 // serveRates has rates that nothing refills during a test, and a semaphore of which half is held.
@@ -172,7 +212,7 @@ func TestRatesAreSortedByUseAndShowNoImpliedLimit(t *testing.T) {
 	v.look("deletions")
 }
 
-func TestThePageOfAFrozenTemplateListsAllThatItFreezes(t *testing.T) {
+func TestThePageOfATemplateShowsItsSettingsAndAllThatItFreezes(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.mustRequest("PUT", "templates/deploy-*", "limit=1")
@@ -190,6 +230,20 @@ func TestThePageOfAFrozenTemplateListsAllThatItFreezes(t *testing.T) {
 	v.waitForElementTexts("td.name a", "deploy-db", "deploy-shop")
 	v.waitForText("1 in all, and 1 other paused name that matches")
 	v.look("frozen")
+
+	// The search finds a template by a part of its pattern, and by a name that it would define.
+	s.mustRequest("PUT", "templates/api-*", `{"ttl":"45s","description":"for customers","share_by":"tenant",
+		"budgets":{"requests":{"rate":"5/s"}},"share_budgets":{"*":{"daily":{"quota":100,"per":"day"}}}}`)
+	for _, query := range []string{"API", "api-unused"} {
+		v.visit("/?q=" + query)
+		v.waitForText("“" + query + "”")
+		v.waitForElementTexts("td.name a", "api-*")
+	}
+	v.look("found-template")
+	v.click("api-*")
+	v.waitForText("requests 5/s", "Each tenant: daily 100 each day.", "45 s", "for customers")
+	v.showsNoLimitMax()
+	v.look("template")
 }
 
 func TestTheSearchOfEventsFindsTheWordsOfARow(t *testing.T) {
@@ -198,12 +252,20 @@ func TestTheSearchOfEventsFindsTheWordsOfARow(t *testing.T) {
 	s.mustRequest("PUT", "semaphores/db", "limit=3")
 	s.mustRequest("POST", "semaphores/db/acquire", "ttl=1h&holder=anna")
 	s.breaksAll("db")
+	s.mustRequest("PATCH", "semaphores/db", "limit=4")
+	s.mustRequest("PUT", "templates/job-*", "limit=1")
+	s.mustRequest("POST", "templates/job-*/pause-all", "")
+	s.mustRequest("POST", "templates/job-*/resume-all", "")
 	v := openTab(t, s.url+"/#/events")
 
 	for query, want := range map[string]string{
 		"Made the":                "made the semaphore",
 		"broke the lease of anna": "broke the lease of anna",
-		"limit 3":                 "made the semaphore",
+		"limit 1":                 "set the template job-*",
+		"Break":                   "broke the lease of anna",
+		"resize":                  "changed the semaphore",
+		"freeze":                  "set the template job-*",
+		"thaw":                    "set the template job-*",
 	} {
 		v.visit("/events?q=" + query)
 		v.waitForText("with “" + query + "”")

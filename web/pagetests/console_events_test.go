@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
 )
 
@@ -60,7 +61,7 @@ func TestEventsCountTheChangesOfAFreezeThatAreNotListed(t *testing.T) {
 	v.screenshot("events-of-a-freeze.png")
 }
 
-func TestEventsShowOneChangeALine(t *testing.T) {
+func TestEventsShowOneChangeALineInTheChosenTimeZone(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	module := readPage(t, "../../policies/guests/c/gold.wasm")
@@ -76,4 +77,14 @@ func TestEventsShowOneChangeALine(t *testing.T) {
 		`description "orders, \"old\", none → all"`, "limit 5 → 8", "policy.name gold", "policy.version "+version[:8],
 		"limit 5", "paused", "reason for the pause: new disks, then a restart")
 	v.pictures("changes")
+
+	// Tokyo has no summer time, so its clocks are always nine hours ahead.
+	const hour = `Number(document.querySelector("td time").innerText.match(/(\d\d):/)[1])`
+	tokyo := emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"}
+	v.runActions(command(emulation.SetTimezoneOverride, tokyo), chromedp.Reload())
+	v.waitForText("limit 5 → 8")
+	local := int(v.evalNumber(hour))
+	v.clickSelector(".who")
+	v.click("Times: Local")
+	v.waitUntil(fmt.Sprint(hour, " === ", (local+24-9)%24))
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 )
 
 // expandGroup opens a closed group of the form.
@@ -20,6 +21,23 @@ func (v *browserTab) submitDialog(verb string) {
 	v.t.Helper()
 	v.click(verb)
 	v.waitUntil(`!document.querySelector("dialog")`)
+}
+
+// loseAnswer lets the next request for which a condition on url and request holds reach the server, and then fail.
+func (v *browserTab) loseAnswer(condition string) {
+	v.t.Helper()
+	v.waitUntil(`(send => window.fetch = async (url, request) => {
+		const answer = await send(url, request)
+		if (!(` + condition + `)) return answer
+		window.fetch = send
+		throw new Error("lost")
+	})(fetch)`)
+}
+
+// cancelDialogs cancels a dialog, and those that it was opened from.
+func (v *browserTab) cancelDialogs() {
+	v.t.Helper()
+	v.waitUntil(`(cancel => cancel ? cancel.click() : true)(document.querySelector("dialog footer button"))`)
 }
 
 // Each form opens the groups that its semaphore uses. Saving it must add no event, and job-1 must keep its template.
@@ -57,10 +75,10 @@ func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	expectParts(t, s.mustRequest("GET", "semaphores/job-1", ""), `"template":"job-*"`)
 }
 
-func TestAnEditKeepsClosedGroupsAndTheCheckbox(t *testing.T) {
+func TestAnEditKeepsClosedGroupsTheCheckboxAndLineBreaks(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
-	s.mustRequest("PUT", "semaphores/db", `{"limit":3,"ttl":"45s","observe_only":true}`)
+	s.mustRequest("PUT", "semaphores/db", `{"limit":3,"ttl":"45s","observe_only":true,"description":"one\ntwo"}`)
 	v := openTab(t, s.url+"/#/semaphores/db")
 	v.click("Edit…")
 	v.typeInto("hold_max", "2h")
@@ -70,7 +88,77 @@ func TestAnEditKeepsClosedGroupsAndTheCheckbox(t *testing.T) {
 	v.typeInto("max_waiters", "7")
 	v.submitDialog("Save the settings")
 	expectParts(t, s.mustRequest("GET", "semaphores/db", ""),
-		`"limit":3,`, `"ttl":"45s"`, `"hold_max":"2h"`, `"max_waiters":7`, `"observe_only":true`)
+		`"limit":3,`, `"ttl":"45s"`, `"hold_max":"2h"`, `"max_waiters":7`, `"observe_only":true`, `"one\ntwo"`)
+}
+
+func TestOnlyCancelDiscardsWhatWasTyped(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/db", "limit=3")
+	v := openTab(t, s.url)
+	v.click("db")
+	v.openDialog("Edit…")
+	v.typeInto("ttl", "45s")
+	const stays = `document.querySelectorAll("dialog[open]").length === 1 && location.hash === "#/semaphores/db"`
+
+	v.click("Delete this semaphore…")
+	v.waitForText("Delete db?")
+	v.look("above-edit")
+	v.click("Cancel")
+	v.waitUntil(stays)
+	v.runActions(chromedp.KeyEvent(kb.Escape), chromedp.KeyEvent(kb.Escape), chromedp.KeyEvent(kb.Escape))
+	v.waitForText("To discard what you have entered, press Cancel.")
+	v.look("escape")
+	v.waitUntil(`!addEventListener("hashchange", () => window.wentBack = true) && !history.back()`)
+	v.waitUntil("window.wentBack && " + stays)
+	v.awaitField("ttl", "45s")
+	v.submitDialog("Cancel")
+
+	// Esc closes a dialog without a typed text, even while its change is under way. A failure is still shown.
+	v.holdRequests(`request.method === "PATCH"`)
+	v.openDialog("Pause grants")
+	v.clickSelector("dialog .main")
+	v.waitUntil("window.resume")
+	v.runActions(chromedp.KeyEvent(kb.Escape))
+	v.waitUntil(`!document.querySelector("dialog")`)
+	s.mustRequest("DELETE", "semaphores/db", "")
+	v.waitUntil("!resume()")
+	v.waitForText("Your change has failed", "You closed “Pause grants of db?”")
+	v.look("late-failure")
+
+	v.waitUntil("!history.back()")
+	v.waitUntil(`!document.querySelector("dialog") && document.title.startsWith("Overview")`)
+}
+
+func TestTheLimitAndTheRateOfASemaphoreCanBeRemoved(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/mail", `{"limit":3,"budgets":{"requests":{"rate":"1.5/s"}}}`)
+	v := openTab(t, s.url+"/#/semaphores/mail")
+
+	v.openDialog("Resize…")
+	v.fillField("limit", "")
+	v.waitForText("This removes the limit.")
+	v.look("no-limit")
+	v.submitDialog("Resize it")
+	v.waitForText("requests 1.5/s")
+
+	v.openDialog("Edit…")
+	v.awaitField("budgets", "requests=1.5/1s")
+	v.fillField("budgets", "")
+	v.waitForText("every request will be granted")
+	v.look("no-rate")
+	v.click("Save the settings")
+	v.waitForText("mail has neither a budget nor a limit left", "Nothing limits it.")
+	v.submitDialog("Close")
+	v.showsNoLimitMax()
+	v.look("unlimited")
+	for page, text := range map[string]string{"/": "no limit", "/events": "1.5/1s"} {
+		v.visit(page)
+		v.waitForText(text)
+		v.showsNoLimitMax()
+		v.look("unlimited" + strings.ReplaceAll(page, "/", "-"))
+	}
 }
 
 func TestAnEditOfACustomerKeepsItsOtherBudgetsAndTheEndOfItsTrial(t *testing.T) {
@@ -126,7 +214,7 @@ func TestADialogThatIsOpenedAgainAtOnceStaysOpenAndStartsAnew(t *testing.T) {
 	v.typeInto("reason", "it hangs")
 	v.runActions(chromedp.Evaluate[chromedp.Void](`
 		document.querySelector("dialog").addEventListener("close", () => window.closeReported = true)
-		document.querySelector("dialog").close()
+		document.querySelector("dialog footer button").click()
 		Array.from(document.querySelectorAll("button")).find(b => b.textContent.trim() === "Revoke…").click()`))
 	v.waitUntil(`window.closeReported && document.querySelector("dialog[open] [name=reason]").value === ""`)
 }
@@ -148,12 +236,7 @@ func TestATopUpHasAReasonAndCountsOnceIfItIsRepeated(t *testing.T) {
 	v.click("Close")
 
 	// The server applies the next top-up, but its answer is lost.
-	v.waitUntil(`(send => window.fetch = async (url, request) => {
-		const answer = await send(url, request)
-		if (!url.includes("/topup")) return answer
-		window.fetch = send
-		throw new Error("lost")
-	})(fetch)`)
+	v.loseAnswer(`url.includes("/topup")`)
 	topUp("reason", "goodwill")
 	v.waitForText("may have applied it")
 	v.click("Add the amount")

@@ -19,7 +19,7 @@ func (v *browserTab) choosePlace(step string) {
 	v.waitUntil(fmt.Sprintf(choose, step))
 }
 
-func TestBindReplacesASinglePolicyUnlessTheOperatorAdds(t *testing.T) {
+func TestBindReplacesASinglePolicyOnlyIfTheOperatorChoosesThat(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
 	s.uploadVersions(2)
@@ -30,6 +30,9 @@ func TestBindReplacesASinglePolicyUnlessTheOperatorAdds(t *testing.T) {
 
 	v.click("Bind…")
 	v.chooseTarget("replaced")
+	v.awaitField("step", "last")
+	v.look("list-default")
+	v.choosePlace("")
 	v.waitForText("This replaces the policy builtin:weights of replaced.")
 	v.click("Bind the version")
 	v.waitForText("replaced no longer asks the policy builtin:weights")

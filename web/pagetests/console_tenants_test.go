@@ -41,13 +41,25 @@ func TestEachTenantHasOneRowWithItsPermitsWaitersAndBalance(t *testing.T) {
 		"t115", "t114", "t113", "t112", "t111", "ops")
 	v.waitForText("495 of 500 tokens left")
 
-	// The search finds tenants by the beginning of their names.
-	v.typeInto("tenant", "t105")
+	// The search finds any part of a name, in upper or lower case.
+	v.typeInto("tenant", "105")
 	v.waitForElementTexts(figures, "t105", "0 of 2 used", "0", "295 of 500 tokens left")
-	v.typeInto("tenant", "op")
+	v.typeInto("tenant", "PS")
 	v.waitForElementTexts(names, "ops")
 	v.typeInto("tenant", "nobody")
-	v.waitForText("No active tenant was found whose name begins with “nobody”.")
+	v.waitForText("No active tenant was found with “nobody” in its name.")
+
+	// A refill for a mistyped tenant says that it did nothing. The button in a tenant's row needs no typing.
+	v.typeInto("tenant", "STRUCT")
+	v.click("Refill…")
+	v.typeInto("share", "Constructor")
+	v.click("Refill the budgets")
+	v.waitForText("Nothing was refilled", `the tenant "Constructor" has spent nothing`)
+	v.look("mistyped")
+	v.submitDialog("Close")
+	v.clickSelector(`[aria-label="Refill constructor"]`)
+	v.submitDialog("Refill the budgets")
+	s.mustRequest("POST", "semaphores/llm/consume", "attr.tenant=constructor&cost.tokens=500")
 }
 
 // The list of balances has only the SHA-256 of a name over 200 bytes, while the status and the costs have the name
