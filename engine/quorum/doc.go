@@ -33,5 +33,6 @@
 //
 // Implement [Node], and pass it to nodetest.Run, which has the tests that every kind of node passes. If several
 // servers share the node, its [Conn] must also be a [Reporter], or a pause after a loss of data can be too short.
+// If the node can be far away, its Conn should be a [Sender].
 // Package servecmd makes the nodes from the flags, for serve, move and restore.
 package quorum

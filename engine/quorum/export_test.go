@@ -32,3 +32,17 @@ func (m *Memory) Rewind(to Snapshot) {
 	defer m.mu.Unlock()
 	m.run--
 }
+
+// Inspect lets look read the node's state, without the cost of a copy.
+func (m *Memory) Inspect(look func(state map[string]string)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	look(m.kept.state)
+}
+
+// Committed returns the number of the newest committed batch.
+func (reign *Reign) Committed() int64 {
+	reign.s.mu.Lock()
+	defer reign.s.mu.Unlock()
+	return reign.committed
+}

@@ -31,6 +31,9 @@ var neededRules = map[string]string{
 	"a cold start stores the longest TTL": "one node and a third server between two losses",
 
 	"a node that has saved since the stop saves again": "one node and clean stops",
+
+	"an answer counts only for its own write":     "one node and overlapping writes",
+	"a write that has failed ends the connection": "one node and overlapping writes",
 }
 
 // skipConfirmation counts each vote as confirmed without asking the node. The rule's own condition is in
@@ -50,6 +53,14 @@ var forgetLongestTTL = mutation.Mutant{
 	New:  "entries := []Entry{{KeyLongest, formatMillis(plan.Longest)}}; if MUTANT { entries = nil }",
 }
 
+// acknowledgeAll lets an answer count for all writes that are under way.
+var acknowledgeAll = mutation.Mutant{
+	Name: "an answer counts only for its own write",
+	File: "nodeconn_writes.go",
+	Old:  "w := nc.unanswered[0]\n",
+	New:  "w := nc.unanswered[0]; if MUTANT { w.last = nc.lastSent() }\n",
+}
+
 // TestModelFailsWithoutARule shows that the search can fail. With -v it prints each history.
 func TestModelFailsWithoutARule(t *testing.T) {
 	rules := map[string]mutation.Mutant{}
@@ -58,6 +69,7 @@ func TestModelFailsWithoutARule(t *testing.T) {
 	}
 	rules[skipConfirmation.Name] = skipConfirmation
 	rules[forgetLongestTTL.Name] = forgetLongestTTL
+	rules[acknowledgeAll.Name] = acknowledgeAll
 
 	mutants := mutation.NewSet(t)
 	for _, name := range slices.Sorted(maps.Keys(neededRules)) {

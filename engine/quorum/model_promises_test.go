@@ -2,6 +2,8 @@
 
 package quorum
 
+import "slices"
+
 // This file has the promises that the model check (model_test.go) tests in each world, or state of the cluster. Any
 // leader may grant a lease of an hour, once, at any moment. From its commit on, every leader that lacks the lease tries
 // in every world to grant its permit again. That must never be committed.
@@ -69,7 +71,7 @@ func (m *model) updateDuties(w *world, s step, e event) {
 // judgeColdStart decides whether a cold start is excused, by "When no server reports" of web/docs/data-loss.md.
 func (m *model) judgeColdStart(w *world, candidate uint8, e event) {
 	d := &w.duties
-	if m.leaseIsCommitted(w) && !d.excused && !m.mustKnowOfLease(w, candidate, e) {
+	if (m.leaseIsCommitted(w) || m.leaseAwaitsAnswer(w)) && !d.excused && !m.mustKnowOfLease(w, candidate, e) {
 		d.excused = true
 		d.owesLatePause = true
 	}
@@ -99,6 +101,19 @@ func (m *model) leaseIsCommitted(w *world) bool {
 	for i := range m.servers {
 		if m.server(w, i).grantedLease {
 			return true
+		}
+	}
+	return false
+}
+
+// leaseAwaitsAnswer reports whether a node has taken the lease, and its answer is still on the way to the leader. That
+// leader can commit the lease even after the nodes have lost it.
+func (m *model) leaseAwaitsAnswer(w *world) bool {
+	for i := range m.servers {
+		for _, l := range m.server(w, i).links {
+			if slices.Contains(l.answers, answer{storedLease: true}) {
+				return true
+			}
 		}
 	}
 	return false

@@ -118,6 +118,12 @@ func (m *model) describe(before, after *world, s step, termZero int64) string {
 		return name + " steps down."
 	case stopCleanly:
 		return name + " makes its last batch, and stops."
+	case heartbeat:
+		return name + " makes an empty batch."
+	case missWrite:
+		return fmt.Sprintf("Node %s answers a write of %s with an error.", nodeName(s.node), name)
+	case breakConnection:
+		return fmt.Sprintf("The connection of %s to node %s breaks.", name, nodeName(s.node))
 	case grant:
 		return name + " makes a batch with a lease of an hour."
 	case comeBack:
@@ -162,12 +168,19 @@ func (m *model) describeCall(before, after *world, s step, termZero int64) strin
 	case write:
 		text = fmt.Sprintf("writes to %s, up to batch %d of term %d",
 			node, record.Last.Number, record.Last.Term-termZero)
-		if is.serves && !was.serves {
-			text += ", and now leads"
-		}
-		if is.grantedLease && !was.grantedLease {
-			text += ". The lease is committed"
-		}
+	case send:
+		text = "sends its new batches to " + node
+	case deliver, deliverLate:
+		text = fmt.Sprintf("has a write arrive at %s, whose last batch is then %d of term %d",
+			node, record.Last.Number, record.Last.Term-termZero)
+	case takeAnswer:
+		text = "takes an answer of " + node
+	}
+	if is.serves && !was.serves {
+		text += ", and now leads"
+	}
+	if is.grantedLease && !was.grantedLease {
+		text += ". The lease is committed"
 	}
 	if was.connected.has(s.node) && !is.connected.has(s.node) {
 		text = "calls " + node + " in vain, and loses its connection"

@@ -32,6 +32,14 @@ const (
 	getVote
 	getConfirmation
 	takeOver
+	// A write to a distant node takes these steps (model_link_test.go).
+	send
+	deliver
+	takeAnswer
+	missWrite // The node answers a write with an error, as a busy Redis does.
+	breakConnection
+	deliverLate // A write arrives although its connection has ended.
+	// On any other node, a write and its answer are one step.
 	write
 
 	// A server acts by itself.
@@ -40,6 +48,7 @@ const (
 	endWait // A candidate stops waiting for the other servers' reports of lost leases.
 	stepDown
 	stopCleanly
+	heartbeat
 	grant
 	grantAgain // A leader grants the lease's permit a second time, which must never commit.
 
@@ -77,7 +86,13 @@ const (
 	latePause
 	keptBudgets
 	restartFromSnapshot
+	overlap
+	refusedGap
+	lateWrite
 )
+
+// concernsWrite reports whether the event happens on the way of a write. It counts before the lease is committed too.
+func (e event) concernsWrite() bool { return e >= overlap }
 
 func (e event) String() string {
 	return [...]string{
@@ -88,6 +103,9 @@ func (e event) String() string {
 		latePause:           "a late pause",
 		keptBudgets:         "a cold start that keeps the budgets",
 		restartFromSnapshot: "a restart from a snapshot",
+		overlap:             "a write behind an unanswered one",
+		refusedGap:          "a write behind a missed one",
+		lateWrite:           "a write that is applied after its connection has ended",
 	}[e]
 }
 
@@ -102,10 +120,12 @@ type world struct {
 	hasSnapshots bool
 
 	// These count the steps that the bounds limit.
-	campaigns [serversMax]uint8
-	losses    uint8
-	polls     uint8
-	stops     uint8
+	campaigns  [serversMax]uint8
+	losses     uint8
+	polls      uint8
+	stops      uint8
+	heartbeats uint8
+	faults     uint8
 
 	// Nobody else can see that a server has ended its wait or made a batch. So that step may as well come right before
 	// the server's next one, and the search tries no other order. While hasTurn is set, turn is the index of the
@@ -211,6 +231,9 @@ func (m *model) steps(steps []step, w *world) []step {
 func (m *model) serverSteps(steps []step, w *world, i uint8) []step {
 	r := m.server(w, i)
 	steps = append(steps, r.ready...)
+	if w.faults < m.faults {
+		steps = append(steps, r.faults...)
+	}
 	if r.stopped { // All that is left is to write its last batch.
 		return steps
 	}
@@ -239,6 +262,9 @@ func (m *model) serverSteps(steps []step, w *world, i uint8) []step {
 	}
 	if r.serves && !r.awaitsSave && !w.duties.leaseWritten {
 		steps = append(steps, step{action: grant, server: i})
+	}
+	if r.serves && w.campaigns[i] == 0 && w.heartbeats < m.heartbeats {
+		steps = append(steps, step{action: heartbeat, server: i})
 	}
 	return steps
 }
@@ -312,6 +338,12 @@ func (m *model) apply(w *world, s step) (e event) {
 	case stopCleanly:
 		w.stops++
 		e = m.runServer(w, s)
+	case heartbeat:
+		w.heartbeats++
+		e = m.runServer(w, s)
+	case missWrite, breakConnection:
+		w.faults++
+		e = m.runServer(w, s)
 	case emptyNodes, restartNodes:
 		e = m.loseData(w, s)
 	case comeBack:
@@ -329,11 +361,11 @@ func (m *model) apply(w *world, s step) (e event) {
 		e = m.runServer(w, s)
 	}
 	w.hasTurn, w.turn = false, 0
-	if s.action == endWait || s.action == grant {
+	if s.action == endWait || s.action == grant || s.action == heartbeat {
 		w.hasTurn, w.turn = true, s.server
 	}
 	m.updateDuties(w, s, e)
-	if e != noEvent && m.leaseIsCommitted(w) {
+	if e.concernsWrite() || (e != noEvent && m.leaseIsCommitted(w)) {
 		m.reached[e] = true
 	}
 	return e
