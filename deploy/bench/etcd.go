@@ -17,24 +17,30 @@ import (
 
 // This file compares permitd with etcd's mutex. The load program for etcd is in peers/etcd.
 
-// besideEtcd compares the rates. rtt is the round-trip time from permitd's server to its nodes, and between etcd's
-// members. On both sides, the callers reach the leader without a delay.
-func (b *bench) besideEtcd(rtt time.Duration) {
+// besideEtcd returns a row's function that calls compareWithEtcd.
+func besideEtcd(rtt time.Duration, callers int) func(*bench) {
+	return func(b *bench) { b.compareWithEtcd(rtt, callers) }
+}
+
+// compareWithEtcd compares the rates. rtt is the round-trip time from permitd's server to its nodes, and between
+// etcd's members. On both sides, the callers reach the leader without a delay.
+func (b *bench) compareWithEtcd(rtt time.Duration, callers int) {
+	callersFlag := fmt.Sprint("-callers=", callers)
 	program, endpoints, _ := b.startEtcd(rtt)
-	peer := b.startDriver(program, endpoints...)
+	peer := b.startDriver(program, append([]string{callersFlag}, endpoints...)...)
 	nodes := b.startNodes(fsync...)
 	for i, addr := range nodes {
 		nodes[i] = b.delayed(addr, rtt)
 	}
 	server := b.startServer(nodes...)
-	ours, theirs := b.alternate(b.goDriver(server), peer)
+	ours, theirs := b.alternate(b.goDriver(server, callersFlag), peer)
 
 	ourWrite, theirWrite := b.fastestGrant(server), b.fastestEtcdPut(endpoints)
 	if min(ourWrite, theirWrite) < rtt {
 		b.Fatalf("bench: a write took %v in permitd and %v in etcd, want at least %v", ourWrite, theirWrite, rtt)
 	}
 	b.report(ours.rate()/theirs.rate(), "x etcd")
-	b.note = fmt.Sprintf("%.0f beside %.0f pairs/s; fastest lone write %v beside %v",
+	b.note = fmt.Sprintf("%.1f beside %.1f pairs/s; fastest lone write %v beside %v",
 		ours.rate(), theirs.rate(), ourWrite, theirWrite)
 }
 

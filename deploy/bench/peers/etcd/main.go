@@ -1,12 +1,12 @@
-// Command etcd locks and unlocks 100 mutexes at the leader of the members that its arguments name. Input and output are those of
+// Command etcd locks and unlocks mutexes at the leader of the members that its arguments name. Input and output are those of
 // deploy/bench/driver. With pause as its first argument, see longestPause.
 package main
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -15,21 +15,21 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-const callers = 100
-
 func main() {
-	if os.Args[1] == "pause" {
-		longestPause(os.Args[2:])
+	callers := flag.Int("callers", 100, "goroutines, each with a mutex of its own")
+	flag.Parse()
+	if flag.Arg(0) == "pause" {
+		longestPause(flag.Args()[1:])
 		return
 	}
-	session, err := concurrency.NewSession(leader(os.Args[1:]))
+	session, err := concurrency.NewSession(leader(flag.Args()))
 	check(err)
 	for {
 		var millis int64
 		if _, err := fmt.Scan(&millis); err != nil {
 			return
 		}
-		took := make([][]time.Duration, callers)
+		took := make([][]time.Duration, *callers)
 		began := time.Now()
 		end := began.Add(time.Duration(millis) * time.Millisecond)
 		var work sync.WaitGroup
