@@ -12,9 +12,9 @@ runs:
         echo "$RUNNER_TEMP/python/bin" >>"$GITHUB_PATH"
     - uses: actions/setup-node@v7
       with: {node-version: "26"}
-    - uses: actions/setup-java@v5
+    - uses: actions/setup-java@v6
       with: {distribution: temurin, java-version: "25"}
-    - uses: stCarolas/setup-maven@v5
+    - uses: stCarolas/setup-maven@v5.1
       with: {maven-version: 3.10.3}
     - uses: dtolnay/rust-toolchain@master
       with: {toolchain: "1.100", targets: wasm32-unknown-unknown}
