@@ -12,7 +12,7 @@ import (
 // ends with [io.EOF] once the other side is closed. The caller still closes the file.
 func Screen(t testing.TB, file *os.File) io.Reader {
 	t.Helper()
-	// Package pty leaves the file blocking. If a blocking read begins just as a garbage collection does, Go 1.26 can
+	// Package pty leaves the file blocking. If a blocking read begins just as a garbage collection does, Go 1.27 can
 	// stop the whole process until its next timer, which is often the test's deadline.
 	if err := syscall.SetNonblock(int(file.Fd()), true); err != nil {
 		t.Fatal(err)
