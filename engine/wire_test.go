@@ -29,3 +29,15 @@ func TestALeaderAppliesARateUnderEitherNameOfTheCommand(t *testing.T) {
 		})
 	}
 }
+
+// A leader of the last release would drop the cost of a peek, and admit the call.
+func TestAFollowerSendsAPeekWithACostInACommandOfItsOwn(t *testing.T) {
+	peek := &Acquire{Peek: true, PeekCost: map[string]int64{"requests": 5}}
+	s := &sender{}
+
+	s.command(command{Acquire: peek})
+
+	if got := s.queue[0].(*command); got.AcquirePeek != peek || got.Acquire != nil {
+		t.Errorf("got %+v, want only acquire_peek", got)
+	}
+}

@@ -26,7 +26,8 @@ func NewConsume() *cobra.Command {
 		Short: "Count one call against a rate limit; there is no lease to release",
 		Long: "Charges budgets without taking a lease. A call costs 1 of each budget, unless you pass --cost. " +
 			"It exits with 75 if a budget has too little left; --json prints what remains.\n" +
-			"--peek and --refill charge nothing. They print what is left of each budget, and exit with 0 even if that is 0.",
+			"--peek and --refill charge nothing. They print what is left of each budget, and exit with 0 even if that is 0. " +
+			"With --cost, --peek exits with 75 if that cost cannot be paid now.",
 		Example: `  permitd consume mails --rate 10/h && send-mail
   permitd consume llm --cost tokens=12000 --wait 1m
   permitd consume sms --rate '1/s;100/day'
@@ -70,7 +71,7 @@ func NewConsume() *cobra.Command {
 	cli.AddRequestFlags(cmd.Flags(), &request, &attributes, 0)
 	cmd.Flags().BoolVar(&request.Peek, "peek", false, "only print the balances, and charge nothing")
 	cmd.Flags().BoolVar(&request.Refill, "refill", false,
-		"fill the rates that --rate names, and print the balances; only for rates that your own requests have named")
+		"fill the rates that --rate names, or with the scope operate an operator's rates, and print the balances")
 	cmd.Flags().Lookup("ttl").Hidden = true
 	cmd.Flags().Lookup("limit").Hidden = true // The semaphore that it creates would limit no rate.
 	cmd.Flags().Lookup("key").Usage = "idempotency key: a retry with it within a minute is not charged again"
