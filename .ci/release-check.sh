@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix replay ordinary sim model-check race chaos mutate"
+steps="build redis-matrix nextjs replay ordinary sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in
@@ -29,9 +29,23 @@ replays_exactly() {
 	! cmp -s "$work/first" "$work/other" || { echo "two schedules gave the same trace, so the trace shows nothing"; return 1; }
 }
 
+# limits_nextjs builds an application of Next.js with the JavaScript package, and runs the limiters' scenarios against it.
+limits_nextjs() {
+	app=$work/nextjs
+	testdata=deploy/tests/webroutes/testdata
+	export NEXT_TELEMETRY_DISABLED=1
+	cp -R "$testdata/nextjs" "$app" &&
+		sed 's|"[./]*web/static/limiter.js"|"permitd/limiter"|; s|"[./]*web/static/permitd.js"|"permitd"|' \
+			"$testdata/orders.mjs" >"$app/orders.mjs" &&
+		npm install --loglevel=error --no-audit --no-fund --no-save --install-links --prefix "$app" "$PWD/web/static" &&
+		(cd "$app" && node_modules/.bin/next build) &&
+		go test -vet=off -count=1 -run '^TestALimiterGuardsARoute$/^Next.js$' ./deploy/tests/webroutes -nextjs "$app"
+}
+
 check() {
 	case $1 in
 	build) make build && serves_without_cgo "$PWD/permitd" ;;
+	nextjs) limits_nextjs ;;
 	replay) replays_exactly ;;
 	ordinary) make bench ROWS=ordinary ;;
 	*) make "$1" ;;

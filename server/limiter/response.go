@@ -3,6 +3,7 @@ package limiter
 import (
 	"bufio"
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"runtime"
@@ -95,4 +96,12 @@ type heldConn struct {
 func (c *heldConn) Close() error {
 	defer c.leave()
 	return c.Conn.Close()
+}
+
+// CloseWrite passes a half-close on, as a reverse proxy needs it to. The connection keeps its permit.
+func (c *heldConn) CloseWrite() error {
+	if conn, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return conn.CloseWrite()
+	}
+	return errors.ErrUnsupported
 }

@@ -14,9 +14,14 @@
 //	options   The limiter's options, under their names in Python, such as fail_open. Durations are texts, such as "1s".
 //	call      The options of admit. It may be missing.
 //	user      The user for admit, which can be any JSON value.
-//	earlier   A list of objects with user and call. The request first meets the limiter once for each.
+//	earlier   A list of meetings, which are objects with user and call. The request first meets the limiter once for each.
+//	          A meeting with limiter and options is with that other limiter.
+//	later     A list of meetings that follow the order's own, and go the same way. One that goes to admit and has settle
+//	          is settled immediately.
 //	explicit  Whether the order's own user and call go to admit, although the framework has a middleware.
-//	settle    If this is present, the handlers answer and hold settle with that number before they answer.
+//	settle    If this is present, the handlers answer and hold settle with that number or map before they answer. Behind
+//	          a middleware they use the request's settle, and otherwise that of the order's own admission.
+//	late      Whether the handler settles the admission of the limiter's previous request instead.
 //	handler   What the route does once the request is admitted.
 //	gate      The host:port through which the test controls the handler.
 //	busy_ms   If this is present, the application sets a timer of 50 ms before it calls admit. The timer logs
@@ -40,6 +45,8 @@
 package webroutes
 
 import (
+	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -65,6 +72,9 @@ type framework struct {
 	hasMiddleware bool
 }
 
+// mayCancelHandlers reports whether a handler may be cancelled when its caller hangs up.
+func (f framework) mayCancelHandlers() bool { return strings.HasPrefix(f.command, uvicorn) }
+
 const (
 	uvicorn  = tools + "uvicorn --app-dir testdata --no-access-log --port PORT "
 	gunicorn = tools + "gunicorn --pythonpath testdata --no-control-socket --threads 32 --bind ADDRESS "
@@ -79,7 +89,11 @@ var frameworks = []framework{
 	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
 	{name: "Express", command: "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true},
 	{name: "Fastify", command: "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
+	{name: "Hono", command: "node testdata/hono_app.mjs PORT", noticesLeaving: true},
 }
+
+// Next.js is too large for CI, so only a step of `make release-check` builds its application.
+var nextJS = flag.String("nextjs", "", "also test the built application of Next.js in this `folder`")
 
 // permitdProgram is the test binary, which stands in for this tree's permitd.
 var permitdProgram string
@@ -92,18 +106,27 @@ func TestMain(m *testing.M) {
 
 func TestALimiterGuardsARoute(t *testing.T) {
 	t.Parallel()
-	for _, f := range frameworks {
+	tested := frameworks
+	if *nextJS != "" {
+		command := fmt.Sprintf("node %s/node_modules/.bin/next start %[1]s --hostname 127.0.0.1 --port PORT", *nextJS)
+		tested = append(tested, framework{name: "Next.js", command: command, noticesLeaving: true})
+	}
+	for _, f := range tested {
 		t.Run(f.name, func(t *testing.T) {
 			t.Parallel()
-			apps := f.start(t)
-			for _, s := range scenarios {
-				t.Run(s.name, func(t *testing.T) {
-					if !s.runsAlone {
-						t.Parallel()
-					}
-					s.run(newSite(t, f, apps))
-				})
+			f.runScenarios(t)
+		})
+	}
+}
+
+func (f framework) runScenarios(t *testing.T) {
+	apps := f.start(t)
+	for _, s := range scenarios {
+		t.Run(s.name, func(t *testing.T) {
+			if !s.runsAlone {
+				t.Parallel()
 			}
+			s.run(newSite(t, f, apps))
 		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -55,6 +56,9 @@ func actAsGoApplication() {
 // goClients has a *client.Client for each URL.
 var goClients sync.Map
 
+// goAdmissions has the *limiter.Admission of the latest request for each name of a limiter.
+var goAdmissions sync.Map
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		panic(err)
@@ -70,7 +74,24 @@ func readOrder(r *http.Request) (o order) {
 	return o
 }
 
-type goRoute func(http.ResponseWriter, *http.Request, *limiter.Limiter, order)
+// own returns the order's own meeting.
+func (o order) own() meeting { return meeting{User: o.User, Call: o.Call} }
+
+// limiterOf makes the limiter of one of the order's meetings.
+func (o order) limiterOf(m meeting) *limiter.Limiter {
+	if m.Limiter == "" {
+		m.Limiter, m.Options = o.Limiter, o.Options
+	}
+	c, _ := goClients.LoadOrStore(o.Permitd, must(client.New(client.Config{URL: o.Permitd})))
+	call := m.Options.goCall()
+	return must(limiter.New(c.(*client.Client), m.Limiter, limiter.Options{
+		Rate: call.Rate, Wait: call.Wait, Cost: *cmp.Or(call.Cost, new(int64)), Costs: call.Costs,
+		Attributes: call.Attributes, Concurrency: m.Options.Concurrency, FailOpen: m.Options.FailOpen,
+		UnavailableAfter: must(time.ParseDuration(m.Options.UnavailableAfter)),
+	}))
+}
+
+type goRoute func(http.ResponseWriter, *http.Request, order)
 
 // withOrder turns a panic into 500 as most applications do, since net/http would close the connection.
 func withOrder(route goRoute) http.HandlerFunc {
@@ -83,18 +104,10 @@ func withOrder(route goRoute) http.HandlerFunc {
 			}
 		}()
 		o := readOrder(r)
-		c, _ := goClients.LoadOrStore(o.Permitd, must(client.New(client.Config{URL: o.Permitd})))
-		call := o.Options.goCall()
-		cost := *cmp.Or(call.Cost, new(int64))
-		l := must(limiter.New(c.(*client.Client), o.Limiter, limiter.Options{
-			Rate: call.Rate, Wait: call.Wait, Cost: cost, Costs: call.Costs, Attributes: call.Attributes,
-			Concurrency: o.Options.Concurrency, FailOpen: o.Options.FailOpen,
-			UnavailableAfter: must(time.ParseDuration(o.Options.UnavailableAfter)),
-		}))
 		if o.BusyMS > 0 {
 			time.AfterFunc(50*time.Millisecond, func() { pauseProcess(o) })
 		}
-		route(w, r, l, o)
+		route(w, r, o)
 	}
 }
 
@@ -130,7 +143,8 @@ func idOf(user any) string {
 	return id
 }
 
-func serveBalances(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+func serveBalances(w http.ResponseWriter, r *http.Request, o order) {
+	l := o.limiterOf(o.own())
 	budgets, err := l.Balances(r.Context(), idOf(o.User), o.Call.goCall())
 	if err != nil {
 		l.Refuse(w, r, err)
@@ -143,7 +157,8 @@ func serveBalances(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o
 	_ = json.NewEncoder(w).Encode(remaining)
 }
 
-func serveReset(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+func serveReset(w http.ResponseWriter, r *http.Request, o order) {
+	l := o.limiterOf(o.own())
 	if err := l.Reset(r.Context(), idOf(o.User), o.Call.goCall()); err != nil {
 		l.Refuse(w, r, err)
 		return
@@ -156,37 +171,44 @@ func (o order) byMiddleware() []meeting {
 	if o.Explicit {
 		return o.Earlier
 	}
-	return append(o.Earlier, meeting{o.User, o.Call})
+	return slices.Concat(o.Earlier, []meeting{o.own()}, o.Later)
 }
 
-func limitWithHandlers(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+func limitWithHandlers(w http.ResponseWriter, r *http.Request, o order) {
 	var handler http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		must(o, runHandler(w, r, l, o))
+		must(o, runHandler(w, r, o))
 	})
 	for _, m := range slices.Backward(o.byMiddleware()) {
-		handler = l.Handler(func(*http.Request) string { return idOf(m.User) }, handler, m.Call.goCall())
+		handler = o.limiterOf(m).Handler(func(*http.Request) string { return idOf(m.User) }, handler, m.Call.goCall())
 	}
 	handler.ServeHTTP(w, r)
 }
 
-func limitWithEcho(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) {
+func limitWithEcho(w http.ResponseWriter, r *http.Request, o order) {
 	e := echo.New()
 	for _, m := range o.byMiddleware() {
-		e.Use(echolimiter.Middleware(l, func(echo.Context) string { return idOf(m.User) }, m.Call.goCall()))
+		e.Use(echolimiter.Middleware(o.limiterOf(m), func(echo.Context) string { return idOf(m.User) }, m.Call.goCall()))
 	}
-	e.POST("/limited", func(c echo.Context) error { return runHandler(c.Response(), c.Request(), l, o) })
+	e.POST("/limited", func(c echo.Context) error { return runHandler(c.Response(), c.Request(), o) })
 	e.ServeHTTP(w, r)
 }
 
-func runHandler(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o order) error {
+func runHandler(w http.ResponseWriter, r *http.Request, o order) error {
 	admission := limiter.FromContext(r.Context())
 	if o.Explicit {
-		var ok bool
-		if admission, ok = l.Admit(w, r, idOf(o.User), o.Call.goCall()); !ok {
-			return nil
+		for i, m := range append([]meeting{o.own()}, o.Later...) {
+			a, ok := o.limiterOf(m).Admit(w, r, idOf(m.User), m.Call.goCall())
+			if !ok {
+				return nil
+			}
+			defer a.Release()
+			must(m, settle(a, m.Settle))
+			if i == 0 {
+				admission = a
+			}
 		}
-		defer admission.Release()
 	}
+	previous, _ := goAdmissions.Swap(o.Limiter, admission)
 	switch o.Handler {
 	case "fail":
 		return fmt.Errorf("the handler of %s fails", o.Limiter)
@@ -198,12 +220,25 @@ func runHandler(w http.ResponseWriter, r *http.Request, l *limiter.Limiter, o or
 		_, _ = io.Copy(io.Discard, gate)
 		_ = gate.Close()
 	}
-	if o.Settle != nil {
-		if err := admission.Settle(*o.Settle); err != nil {
-			return err
+	if o.Late {
+		if settle(previous.(*limiter.Admission), o.Settle) == nil {
+			return errors.New("a settle after the release has returned no error")
 		}
+	} else if err := settle(admission, o.Settle); err != nil {
+		return err
 	}
 	fmt.Fprint(w, "ok")
+	return nil
+}
+
+// settle takes what was decoded from JSON, and does nothing for nil.
+func settle(a *limiter.Admission, used any) error {
+	switch call := (options{Cost: used}).goCall(); {
+	case call.Cost != nil:
+		return a.Settle(*call.Cost)
+	case call.Costs != nil:
+		return a.SettleCosts(call.Costs)
+	}
 	return nil
 }
 

@@ -35,14 +35,19 @@ type order struct {
 	BusyMS  int     `json:"busy_ms,omitempty"`
 
 	Earlier  []meeting `json:"earlier,omitempty"`
+	Later    []meeting `json:"later,omitempty"`
 	Explicit bool      `json:"explicit,omitempty"`
-	Settle   *int64    `json:"settle,omitempty"`
+	Settle   any       `json:"settle,omitempty"` // This is a number or a map.
+	Late     bool      `json:"late,omitempty"`
 }
 
 // meeting is one of the times that a request meets a limiter.
 type meeting struct {
-	User any     `json:"user"`
-	Call options `json:"call,omitzero"`
+	User    any     `json:"user"`
+	Call    options `json:"call,omitzero"`
+	Limiter string  `json:"limiter,omitempty"`
+	Options options `json:"options,omitzero"`
+	Settle  any     `json:"settle,omitempty"`
 }
 
 type options struct {

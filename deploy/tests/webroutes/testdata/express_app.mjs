@@ -1,5 +1,6 @@
 import {pipeline} from "node:stream/promises"
-import {bodyOf, closeClient, limiterOf, remainingOf, requireTool, reset} from "./orders.mjs"
+import {admitEach, bodyOf, closeClient, limiterOf, meetingsOf, remainingOf, reset} from "./orders.mjs"
+import {requireTool} from "./tools.mjs"
 
 const express = requireTool("express")
 const app = express().use(express.json())
@@ -7,13 +8,14 @@ const app = express().use(express.json())
 /** Passes a request through the middlewares of its order. */
 function limit(req, res, next) {
   const order = req.body
-  const meetings = [...order.earlier ?? [], ...order.explicit ? [] : [order]]
+  const meetings = order.explicit ? order.earlier ?? [] : meetingsOf(order)
   if (meetings.length === 0) return next()
-  express.Router().use(meetings.map(({user, call}) => limiterOf(order).middleware(() => user, call)))(req, res, next)
+  const middlewares = meetings.map(meeting => limiterOf(order, meeting).middleware(() => meeting.user, meeting.call))
+  express.Router().use(middlewares)(req, res, next)
 }
 
 app.post("/limited", limit, async ({body: order, permitd}, res) => {
-  const admission = order.explicit ? await limiterOf(order).admit(order.user, {...order.call, response: res}) : permitd
+  const admission = order.explicit ? await admitEach(order, [order, ...order.later ?? []], res) : permitd
   const body = await bodyOf(order, admission)
   if (typeof body === "string") res.send(body)
   else await pipeline(body, res)

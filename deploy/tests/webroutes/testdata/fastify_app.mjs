@@ -1,11 +1,9 @@
-import {bodyOf, closeClient, limiterOf, remainingOf, requireTool, reset} from "./orders.mjs"
+import {admitEach, bodyOf, closeClient, meetingsOf, remainingOf, reset} from "./orders.mjs"
+import {requireTool} from "./tools.mjs"
 
 const app = requireTool("fastify")()
 
-app.post("/limited", async ({body: order}, reply) => {
-  for (const {user, call} of order.earlier ?? []) await limiterOf(order).admit(user, {...call, response: reply})
-  return bodyOf(order, await limiterOf(order).admit(order.user, {...order.call, response: reply}))
-})
+app.post("/limited", async ({body: order}, reply) => bodyOf(order, await admitEach(order, meetingsOf(order), reply)))
 
 app.post("/balances", ({body: order}) => remainingOf(order))
 app.post("/reset", ({body: order}) => reset(order))

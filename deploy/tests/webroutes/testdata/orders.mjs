@@ -1,19 +1,16 @@
 // What the applications in Node share. applications_test.go explains the orders that they follow.
 import {once} from "node:events"
-import {createRequire} from "node:module"
 import {connect} from "node:net"
 import {createInterface} from "node:readline"
 import {Readable} from "node:stream"
-import {Limiter} from "../../../../web/static/limiter.js"
+import {Limiter, Refused} from "../../../../web/static/limiter.js"
 import {Permitd} from "../../../../web/static/permitd.js"
 
-/** Loads a package that `make tools` has installed. */
-export const requireTool = createRequire(new URL("../../../clients/.venv/", import.meta.url))
-
 const clients = new Map()
+const latestAdmissions = new Map()
 
-/** Returns the limiter of an order, and starts the timer of a busy one. */
-export function limiterOf(order) {
+/** Returns the limiter of an order or of one of its meetings, and starts the timer of a busy order. */
+export function limiterOf(order, meeting = order) {
   if (!clients.has(order.permitd)) clients.set(order.permitd, new Permitd(order.permitd))
   if (order.busy_ms) {
     setTimeout(() => {
@@ -21,9 +18,23 @@ export function limiterOf(order) {
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, order.busy_ms)
     }, 50)
   }
-  const {fail_open: failOpen, unavailable_after: unavailableAfter, ...options} = order.options
-  return new Limiter(clients.get(order.permitd), order.limiter, {...options, failOpen, unavailableAfter})
+  const {limiter, options} = {...order, ...meeting}
+  const {fail_open: failOpen, unavailable_after: unavailableAfter, ...rest} = options
+  return new Limiter(clients.get(order.permitd), limiter, {...rest, failOpen, unavailableAfter})
 }
+
+/** Passes meetings of an order to admit, and returns the admission of the order's own. */
+export async function admitEach(order, meetings, response) {
+  let own
+  for (const meeting of meetings) {
+    const admission = await limiterOf(order, meeting).admit(meeting.user, {...meeting.call, response})
+    if (meeting === order) own = admission
+    else if ("settle" in meeting) admission.settle(meeting.settle)
+  }
+  return own
+}
+
+export const meetingsOf = order => [...order.earlier ?? [], order, ...order.later ?? []]
 
 export async function closeClient(order) {
   const client = clients.get(order.permitd)
@@ -43,6 +54,8 @@ const planOf = ({call}) => call?.rate ? {rate: call.rate} : {}
 
 /** Runs the handler of an order, and returns the body as a string or a stream. */
 export async function bodyOf(order, admission) {
+  const previous = latestAdmissions.get(order.limiter)
+  latestAdmissions.set(order.limiter, admission)
   if (order.handler === "fail") throw new Error("the handler fails")
   if (order.handler !== "answer") {
     const [host, port] = order.gate.split(":")
@@ -50,7 +63,8 @@ export async function bodyOf(order, admission) {
     if (order.handler === "stream") return Readable.from(piecesFrom(gate)).on("close", () => gate.destroy())
     await once(gate.resume(), "close")
   }
-  if (typeof order.settle === "number") admission.settle(order.settle)
+  const settled = order.late ? previous : admission
+  if ("settle" in order) settled.settle(order.settle)
   return "ok"
 }
 
@@ -59,4 +73,27 @@ async function* piecesFrom(gate) {
     if (line === "fail") throw new Error("the stream fails")
     yield `${line}\n`
   }
+}
+
+/** Serves all routes for a framework whose routes take a Request and return a Response. */
+export async function responseTo(route, request) {
+  const order = await request.json()
+  if (route === "limited") return respondToEach(order, meetingsOf(order), request)
+  try {
+    return Response.json(await {balances: remainingOf, reset, close: closeClient}[route](order) ?? null)
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error
+    return new Response(null, {status: error.status, headers: error.headers})
+  }
+}
+
+async function respondToEach(order, [meeting, ...rest], request, own) {
+  if (!meeting) {
+    const body = await bodyOf(order, own)
+    return new Response(typeof body === "string" ? body : Readable.toWeb(body).pipeThrough(new TextEncoderStream()))
+  }
+  return limiterOf(order, meeting).respond(meeting.user, {...meeting.call, request}, admission => {
+    if (meeting !== order && "settle" in meeting) admission.settle(meeting.settle)
+    return respondToEach(order, rest, request, meeting === order ? admission : own)
+  })
 }

@@ -15,6 +15,7 @@ BUSY_AFTER = 0.05
 
 clients: dict[str, permitd.Client] = {}
 async_clients: dict[str, permitd.AsyncClient] = {}
+latest_admissions: dict[str, permitd.Admission[Any]] = {}
 
 
 def limiter(order: Order) -> permitd.Limiter:
@@ -30,17 +31,30 @@ def async_limiter(order: Order) -> permitd.AsyncLimiter:
 def admit(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         threading.Timer(BUSY_AFTER, block_process, [order]).start()
-    for item in [*order.get("earlier", ()), order]:
-        admission = limiter(order).admit(item["user"], **item.get("call", {}))
-    return admission
+    for item in meetings(order):
+        keep(order, item, limiter(order | item).admit(item["user"], **item.get("call", {})))
+    return order["admission"]
 
 
 async def admit_async(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         asyncio.get_running_loop().call_later(BUSY_AFTER, block_process, order)
-    for item in [*order.get("earlier", ()), order]:
-        admission = await async_limiter(order).admit(item["user"], **item.get("call", {}))
-    return admission
+    for item in meetings(order):
+        keep(order, item, await async_limiter(order | item).admit(item["user"], **item.get("call", {})))
+    return order["admission"]
+
+
+def meetings(order: Order) -> list[Order]:
+    return [*order.get("earlier", ()), order, *order.get("later", ())]
+
+
+def keep(order: Order, meeting: Order, admission: permitd.Admission[Any]) -> None:
+    """Notes the admission that the order's handler settles, or settles that of another meeting."""
+    if meeting is order:
+        order["admission"] = latest_admissions[order["limiter"]] if order.get("late") else admission
+        latest_admissions[order["limiter"]] = admission
+    elif "settle" in meeting:
+        admission.settle(meeting["settle"])
 
 
 def plan(order: Order) -> str | None:

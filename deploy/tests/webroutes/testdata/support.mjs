@@ -4,7 +4,7 @@ import {once} from "node:events"
 import {createServer} from "node:http"
 import {setTimeout as sleep} from "node:timers/promises"
 import {Permitd} from "../../../../web/static/permitd.js"
-import {requireTool} from "./orders.mjs"
+import {requireTool} from "./tools.mjs"
 
 export const express = requireTool("express")
 export const fastify = requireTool("fastify")

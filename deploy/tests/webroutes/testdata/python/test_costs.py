@@ -62,17 +62,17 @@ def test_a_cost_too_large_to_send_gives_422(chats):
     assert in_request(lambda: status_of(lambda: chats.admit("anna", cost=10**30))) == (422, [])
 
 
-def test_settle_raises_only_if_the_program_is_wrong(permitd_client):
+def test_settle_raises_only_if_the_program_is_wrong(permitd_client, caplog):
     chats = permitd.Limiter(permitd_client, "chat", rate="10/h")
 
     def release_first():
         admission = chats.admit("anna", cost=1)
         admission.lease.release()
-        with pytest.raises(RuntimeError, match="released already"):
-            admission.settle(1)
+        admission.settle(1)
 
     in_request(lambda: chats.admit("anna", cost=1)).settle(1)  # The middleware has released the lease.
     in_request(release_first)
+    await_equal(lambda: sum("cannot settle after the release" in text for text in caplog.messages), 1)
     for admission in chats.admit("anna", cost=1), in_request(lambda: chats.admit("anna")):
         with pytest.raises(RuntimeError, match="no lease to settle"):
             admission.settle(1)
@@ -147,6 +147,22 @@ def test_the_tasks_of_a_request_and_a_mounted_application_share_its_permit(chats
         assert left(chats, "chat") == {"requests": 7, "requests2": 47}
 
 
+def test_two_tasks_of_a_request_do_not_count_on_the_same_balance(chats):
+    async_chats = permitd.AsyncLimiter(permitd.AsyncClient(), "chat", rate="10/100d;50/365d", concurrency=1)
+    app = FastAPI()
+    app.add_middleware(permitd.ASGIMiddleware)
+
+    @app.get("/")
+    async def route():
+        await async_chats.admit("anna")
+        results = await asyncio.gather(*(async_chats.admit("anna", cost=6) for _ in range(2)), return_exceptions=True)
+        return sorted(type(result).__name__ for result in results)
+
+    with TestClient(app) as client:
+        assert client.get("/").json() == ["Admission", "Refused"]
+        assert left(chats, "chat") == {"requests": 3, "requests2": 43}
+
+
 BUDGETS = {
     "hourly": {"rate": "3/365d", "counts": "requests"},
     "monthly": {"quota": 100, "per": "month", "counts": "requests"},
@@ -167,7 +183,7 @@ def test_a_reset_under_a_template_fills_only_its_rate_of_requests(permitd_client
     assert balances["monthly"].remaining == 99 or time.gmtime().tm_mon != month
 
 
-@pytest.mark.parametrize(("scopes", "remaining"), [("[lease]", 2), ("[lease, read, operate]", 3)])
+@pytest.mark.parametrize(("scopes", "remaining"), [("[lease]", 2), ("[lease, operate]", 3)])
 def test_a_reset_under_a_template_needs_a_token_that_may_operate(tmp_path, caplog, scopes, remaining):
     tokens = tmp_path / "tokens.yaml"
     tokens.write_text(
