@@ -144,16 +144,18 @@ func TestADumpInTheBackgroundIsCompleteOrRunFails(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	for name, c := range map[string]struct {
-		redirection string
-		code        int
+		dump string
+		code int
 	}{
-		"file":     {redirection: "> dump"},
-		"pipeline": {redirection: "| cat > dump"},
-		"stopped":  {redirection: "> dump", code: cli.ExitOutputLost},
+		"file":     {dump: slowDump + "> dump"},
+		"appended": {dump: "sleep 1000 >> dump & " + slowDump + ">> dump"},
+		"pipeline": {dump: slowDump + "| cat > dump"},
+		"timeout":  {dump: "timeout 1h sh -c '" + slowDump + "' | cat > dump"},
+		"stopped":  {dump: slowDump + "> dump", code: cli.ExitOutputLost},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			script := slowDump + c.redirection + " & until [ -s dump ]; do sleep 0.05; done; echo $$ > shell.pid"
+			script := c.dump + " & until [ -s dump ]; do sleep 0.05; done; echo $$ > shell.pid"
 			j := newTestJob(t, url, "--quiet", "--stop-grace", "0", "-c", script)
 			j.start(false)
 			awaitGone(t, j.awaitFile("shell.pid"))

@@ -42,12 +42,19 @@ func idOf(info os.FileInfo) fileID {
 }
 
 // writtenFiles returns the sizes of the job's regular files that a process has open for writing.
+//
+// Others may append to the same file, as to a shared log. So a file in append mode counts only up to the descriptor's
+// position, which their writes do not move. In other modes the position misses pwrite and an unfinished copy_file_range.
 func writtenFiles(pid int) map[fileID]int64 {
 	const regular = 0
 	sizes := map[fileID]int64{}
 	for descriptor, info := range filesOfJob(pid, regular) {
-		if isOpenForWriting(pid, descriptor) {
-			sizes[idOf(info)] = info.Size()
+		flags, size := openMode(pid, descriptor)
+		if flags&syscall.O_APPEND == 0 {
+			size = info.Size()
+		}
+		if allowsWriting(flags) {
+			sizes[idOf(info)] = max(size, sizes[idOf(info)])
 		}
 	}
 	return sizes

@@ -19,6 +19,7 @@ type leftoverCase struct {
 	// socket is the network and the address on which it listens.
 	socket [2]string
 	// file is how it has a file open: "growing", "idle", "read-only" although it grows, or "shared" with run.
+	// A file that is "appended by others" is open in append mode, and grows through another descriptor.
 	file   string
 	status syscall.WaitStatus
 	want   fate
@@ -49,8 +50,11 @@ func (c leftoverCase) start(t *testing.T) (_ *Job, grow func()) {
 	path, text := testenv.TempFile(t, "first line\n"), "first line\n"
 	if c.file != "" {
 		mode := os.O_WRONLY
-		if c.file == "read-only" {
+		switch c.file {
+		case "read-only":
 			mode = os.O_RDONLY
+		case "appended by others":
+			mode |= os.O_APPEND
 		}
 		file, err := os.OpenFile(path, mode, 0)
 		testenv.NoError(t, err)
@@ -93,6 +97,7 @@ func TestALeftoverIsAwaitedOnlyWhileItProducesOutput(t *testing.T) {
 		"a worker after its last line":  {file: "idle", want: killIdle},
 		"a follower of a log":           {file: "read-only", want: killIdle},
 		"a helper with run's log":       {file: "shared", want: killIdle},
+		"a helper with a shared log":    {file: "appended by others", want: killIdle},
 		"a dump":                        {file: "growing", want: killWorking},
 		"a dump after a failure":        {file: "growing", status: failure, want: killIdle},
 		"a dump through ssh":            {file: "growing", socket: unix, want: killWorking},

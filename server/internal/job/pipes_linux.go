@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -75,16 +74,23 @@ func isAbandonedHelper(pid int) bool {
 // isStranded reports whether a process reads an empty pipe that is still open, although no other one of members can
 // write to it.
 func isStranded(pid int, members []processInfo) bool {
-	input := inputPipe(pid)
-	if input == "" {
-		return false
-	}
 	// The writers are checked first. Otherwise a member could write its last lines and end between the two checks.
-	if slices.ContainsFunc(members, func(p processInfo) bool { return p.pid != pid && writesTo(p.pid, input) }) {
+	if len(feedersOf(pid, members)) > 0 {
 		return false
 	}
-	_, wouldBlock := peek(input)
+	_, wouldBlock := peek(inputPipe(pid))
 	return wouldBlock
+}
+
+// feedersOf returns the pids of the other candidates that can write to the pipe of a process.
+func feedersOf(pid int, candidates []processInfo) (feeders []int) {
+	input := inputPipe(pid)
+	for _, p := range candidates {
+		if input != "" && p.pid != pid && writesTo(p.pid, input) {
+			feeders = append(feeders, p.pid)
+		}
+	}
+	return feeders
 }
 
 // isPipeOfJob reports whether path is a pipe, other than the stream that the job has inherited from this process.
@@ -100,19 +106,24 @@ func isSameFile(a, b string) bool {
 	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
-// openForWriting matches the octal flags of a descriptor that has O_WRONLY or O_RDWR. See proc_pid_fdinfo(5).
-var openForWriting = regexp.MustCompile(`(?m)^flags:\s*[0-7]*[12]$`)
-
-func isOpenForWriting(pid int, descriptor string) bool {
+// openMode returns the flags of a descriptor, and its position in its file. See proc_pid_fdinfo(5).
+func openMode(pid int, descriptor string) (flags int, position int64) {
 	info, _ := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%s", pid, descriptor))
-	return openForWriting.Match(info)
+	_, _ = fmt.Sscanf(string(info), "pos: %d\nflags: %o", &position, &flags) // A closed descriptor looks read-only.
+	return flags, position
 }
+
+func allowsWriting(flags int) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
 
 // writesTo reports whether a process has a pipe open for writing.
 func writesTo(pid int, pipe string) bool {
 	descriptors, _ := os.ReadDir(descriptorPath(pid, ""))
 	return slices.ContainsFunc(descriptors, func(descriptor os.DirEntry) bool {
-		return isSameFile(descriptorPath(pid, descriptor.Name()), pipe) && isOpenForWriting(pid, descriptor.Name())
+		if !isSameFile(descriptorPath(pid, descriptor.Name()), pipe) {
+			return false
+		}
+		flags, _ := openMode(pid, descriptor.Name())
+		return allowsWriting(flags)
 	})
 }
 
