@@ -26,7 +26,8 @@ func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 // PolicyResult counts what one binding of a policy has decided with its version and configuration, on this leader.
 type PolicyResult struct {
 	SHA256 string `json:"sha256"`
-	// Semaphores has the semaphores that are bound to this version and configuration, or the patterns of templates.
+	// Semaphores has the binding's semaphore, or the pattern of its template. A server of 0.23 has one result for all
+	// bindings with the same version and configuration.
 	Semaphores []string `json:"semaphores"`
 	// Calls counts the calls, by decision.
 	Calls map[string]uint64 `json:"calls"`
