@@ -43,6 +43,9 @@ export const askAfter = prepare => async (...args) => {
   if (dialogs.peek() === before) ask(asked)
 }
 
+/** @type {(text: unknown) => object} is what run returns for a change that did nothing. text says why. */
+export const unchanged = text => ({report: {title: "Nothing was changed", body: html`<p>${text}</p>`}})
+
 const hasTypedText = () => dialogs.peek().some(open => open.isTyped)
 
 addEventListener("beforeunload", event => hasTypedText() && event.preventDefault())

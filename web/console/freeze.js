@@ -1,6 +1,6 @@
 // A freeze pauses all names of a template's pattern, as `permitd pause --all` does. A thaw resumes them.
 import {save, seenIn} from "./conflicts.js"
-import {ask} from "./dialog.js"
+import {ask, unchanged} from "./dialog.js"
 import {api, at} from "./live.js"
 import {Field, html, Name} from "./ui.js"
 
@@ -23,8 +23,8 @@ export const freeze = ({pattern, pause, rev: shownRev}) => ask({
   run: async ({reason}) => {
     const {rev, changed, complete, failure} = await api("POST", at("templates", pattern, "/pause-all"), {reason})
     if (failure) throw stoppedHalfway(failure)
-    const body = html`<p>All names of <b><${Name} of=${pattern} /></b> were paused already.</p>`
-    return complete && rev === shownRev && changed.length === 0 && {report: {title: "Nothing was changed", body}}
+    const didNothing = complete && rev === shownRev && changed.length === 0
+    return didNothing && unchanged(html`All names of <b><${Name} of=${pattern} /></b> were paused already.`)
   },
 })
 

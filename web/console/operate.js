@@ -1,7 +1,7 @@
 // What operators do to semaphores and leases. Each dialog says what will happen, in the words of who it happens to.
 import {useState} from "preact/hooks"
 import {save, seenIn} from "./conflicts.js"
-import {ask} from "./dialog.js"
+import {ask, unchanged} from "./dialog.js"
 import {inForce} from "./limits.js"
 import {api, at, heldSince, now} from "./live.js"
 import {hasBudgets, isRateLimit} from "./rates.js"
@@ -95,7 +95,12 @@ export function resize(semaphore) {
         onInput=${e => setLimit(e.target.value && Number(e.target.value))} />
       <p aria-live="polite">${outcome(limit)}</p><${Declares} of=${seen} />`
   }
-  ask({title: `Resize ${seen.name}`, body: Body, verb: "Resize it", run: ({limit}) => save(seen, "PATCH", {limit: limit ? Number(limit) : null})})
+  const run = async ({limit}) => {
+    const {rev} = await save(seen, "PATCH", {limit: limit ? Number(limit) : null})
+    // Removing a limit that callers have added keeps the revision too.
+    return limit && rev === seen.rev && unchanged(`The limit was ${count(limit)} already.`)
+  }
+  ask({title: `Resize ${seen.name}`, body: Body, verb: "Resize it", run})
 }
 
 /**

@@ -3,7 +3,6 @@ import {read, readTemplates, save, saveOnce} from "./conflicts.js"
 import {askAfter} from "./dialog.js"
 import {inForce, lowestBudget} from "./limits.js"
 import {api, at} from "./live.js"
-import {hasBudgets} from "./rates.js"
 import {go, link} from "./route.js"
 import {count, Field, html, plural, warning} from "./ui.js"
 
@@ -82,9 +81,9 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
 
 /** @type {(template: Seen) => Promise<string>} is describeSpending for the semaphores of a template */
 async function describeTemplatesSpending({name, definition}) {
-  if (!hasBudgets(definition)) return ""
+  // The list also has the rates that callers have added, and the declared semaphores that match.
   const {total} = await api("GET", at("templates", name, "/balances") + "&sort=left&count=1")
-  if (total) return `${plural(total, "name has", "names have")} spent part of a budget`
+  if (total) return `${plural(total, "matching name has", "matching names have")} spent part of a budget`
   return definition.share_budgets ? "its tenants may have spent part of their budgets" : "" // No list has them all.
 }
 
@@ -106,7 +105,7 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) =
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
         warning(`${waiters}, unless another template matches. So do new requests for a name that still has holders.`),
       ]}
-      <p>Holders keep their leases.</p>
+      <p>Holders keep their leases. Declared semaphores keep their settings and balances.</p>
       ${spending && html`<${TypeName} />`}`,
     verb: "Delete the template",
     danger: true,

@@ -1,7 +1,7 @@
 // The form with the settings of a semaphore or a template, and the definition that it stands for.
 import {useState} from "preact/hooks"
 import {rebase, save} from "./conflicts.js"
-import {fieldsOf} from "./dialog.js"
+import {fieldsOf, unchanged} from "./dialog.js"
 import {hasBudgets, isRateLimit, limitMax, readableRate} from "./rates.js"
 import {integer, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
 import {Field, html, Name, warning} from "./ui.js"
@@ -143,17 +143,20 @@ function inheritBudgets(shares, before) {
   }
 }
 
+/** @type {typeof rebase} JSON drops the settings that either side has removed. */
+const rebased = (...definitions) => JSON.parse(JSON.stringify(rebase(...definitions)))
+
 /**
- * definitionOf returns what a form makes of the definition that it has shown. Only the edited fields change, and a field
- * that was emptied gets its default.
+ * definitionOf returns what a form makes of the definition that it has shown. Only the edited fields and budgets change,
+ * and a field that was emptied gets its default.
  * @param {Fields} fields
  * @param {Definition} [shown]
  */
 function definitionOf(fields, shown) {
   /** @type {Definition} */
-  const edited = {...shown}
+  let edited = {...shown}
   for (const [name, text] of editedFields(fields, shown)) {
-    if (name in budgetTexts()) Object.assign(edited, readBudgets(fields))
+    if (name in budgetTexts()) edited = rebased(readBudgets(budgetTexts(shown)), readBudgets(fields), edited)
     else edited[name] = text === "" ? undefined : (formats[name]?.read ?? String)(text)
   }
   if (shown) inheritBudgets(edited.share_budgets ?? {}, shown.share_budgets ?? {})
@@ -174,15 +177,16 @@ export function editorOf(seen) {
     ${seen.list === "templates" && html`<${Limit} defaultValue=${shownLimit(shown)} required=${false} hint="With budgets it may be empty" />`}
     <${Settings} of=${shown} /></div>`
   const run = async (/** @type {Fields} */ fields) => {
+    const didNothing = unchanged(`${seen.name} has these settings already.`)
     // An untouched form sends nothing, since even an equal definition takes a semaphore out of its template.
-    if (shown === seen.definition && editedFields(fields, shown).length === 0) return
+    if (shown === seen.definition && editedFields(fields, shown).length === 0) return didNothing
     const before = seen.definition
     const edited = definitionOf(fields, shown)
-    await save(seen, "PUT", withoutImpliedLimit(edited)).catch(error => {
-      // JSON drops the settings that either side has removed.
-      if (error.changes) shown = JSON.parse(JSON.stringify(rebase(before, edited, seen.definition)))
+    const {rev} = await save(seen, "PUT", withoutImpliedLimit(edited)).catch(error => {
+      if (error.changes) shown = rebased(before, edited, seen.definition)
       throw error
     })
+    return rev === seen.rev && didNothing
   }
   return {Form, run}
 }

@@ -1,12 +1,15 @@
 package pagetests
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"github.com/permitd/permitd/engine/testenv"
 )
 
 // expandGroup opens a closed group of the form.
@@ -40,7 +43,8 @@ func (v *browserTab) cancelDialogs() {
 	v.waitUntil(`(cancel => cancel ? cancel.click() : true)(document.querySelector("dialog footer button"))`)
 }
 
-// Each form opens the groups that its semaphore uses. Saving it must add no event, and job-1 must keep its template.
+// Each form opens the groups that its semaphore uses. Saving it must add no event and say so, and job-1 must keep its
+// template.
 func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t)
@@ -55,8 +59,14 @@ func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	before := changes()
 
 	v := openTab(t, s.url+"/#/?template=job-*")
+	changesNothing := func(verb string) {
+		t.Helper()
+		v.click(verb)
+		v.waitForElementTexts("dialog h2", "Nothing was changed")
+		v.submitDialog("Close")
+	}
 	v.click("Edit the template…")
-	v.submitDialog("Save the template")
+	changesNothing("Save the template")
 	for name, open := range map[string][]string{
 		"job-1": {"Rates"},
 		"lock":  {"Leases"},
@@ -67,12 +77,53 @@ func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 		v.waitForText("Semaphores / " + name)
 		v.click("Edit…")
 		v.waitForElementTexts("dialog details[open] > summary", open...)
-		v.submitDialog("Save the settings")
+		changesNothing("Save the settings")
 	}
 	if got := changes(); got != before || before == 0 {
 		t.Errorf("got %d changes, want the %d of the setup: %s", got, before, s.mustRequest("GET", "events", ""))
 	}
 	expectParts(t, s.mustRequest("GET", "semaphores/job-1", ""), `"template":"job-*"`)
+
+	// Only the server knows that these changes are none.
+	v.visit("/semaphores/lock")
+	v.waitForText("Semaphores / lock")
+	v.openDialog("Edit…")
+	v.fillField("ttl", "30000ms")
+	changesNothing("Save the settings")
+	v.openDialog("Resize…")
+	changesNothing("Resize it")
+}
+
+// The form writes the rate otherwise than the server, and its lines cannot show the space in a tenant's name.
+func TestAnEditOfOneBudgetKeepsEverythingElse(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/llm", `{"limit":9,"paused":true,"pause_reason":"repairs","description":"one\ntwo",
+		"share_by":"tenant","priority_step":"7s","share_budgets":{" acme":{"rows":{"rate":"0.7/s"}},"ops":{}},
+		"budgets":{"requests":{"rate":"1.5/s"},"daily":{"quota":500,"per":"day","counts":"requests"}},
+		"policy":[{"name":"builtin:size","config":"rows 1"},{"name":"builtin:size","config":"files 2\n"}],
+		"shadow":{"name":"builtin:size","config":"rows 3"}}`)
+	definition := func() string {
+		var answer struct{ Definition json.RawMessage }
+		testenv.NoError(t, json.Unmarshal([]byte(s.mustRequest("GET", "semaphores/llm", "")), &answer))
+		return string(answer.Definition)
+	}
+	v := openTab(t, s.url+"/#/semaphores/llm")
+	v.openDialog("Edit…")
+	v.fillField("quotas", "daily=600/day,counts=requests")
+	s.mustRequest("PATCH", "semaphores/llm", `{"budgets":{"requests":{"rate":"2.5/s"}}}`)
+	want := strings.Replace(definition(), `"quota":500`, `"quota":600`, 1)
+
+	v.click("Save the settings")
+	v.waitForElementTexts(".refusal li", "budgets.requests.rate: 1.5/1s → 2.5/1s")
+	v.clickSelector(".refusal input")
+	v.click("Save the settings")
+	v.waitForText("Saved, with warnings")
+
+	if got := definition(); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	expectParts(t, s.mustRequest("GET", "semaphores/llm", ""), `"reason":"repairs"`)
 }
 
 func TestAnEditKeepsClosedGroupsTheCheckboxAndLineBreaks(t *testing.T) {
