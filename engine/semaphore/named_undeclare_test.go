@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// definition_adopt_test.go compares adoption with a model. This file has the rules of Undeclare that the model leaves
+// named_adopt_test.go compares adoption with a model. This file has the rules of Undeclare that the model leaves
 // out.
 
 func (w *workload) mustDeclare(name string, d Definition) Semaphore {

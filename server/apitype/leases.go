@@ -18,6 +18,9 @@ type LeasePermits struct {
 	// What was charged to each budget.
 	Cost map[string]int64 `json:"cost,omitempty"`
 
+	// True if the permits do not count against the limit that other requests have added. Only lists of leases have it.
+	Uncounted bool `json:"uncounted,omitempty"`
+
 	// How the semaphore's policy failed, if the permits were granted in spite of a failure.
 	PolicyFault string `json:"policy_fault,omitempty" example:"timeout"`
 	// The reason that the policy gave. Only lists of leases have it, and only for a token with the scope `operate`.

@@ -262,6 +262,7 @@ const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
   {
     title: "Holder", class: "name at-1", sort: l => l.holder,
     cell: l => html`<${Opens} holder=${l.holder} onClick=${() => showLease(l)} />${badges(l)}
+      ${permitsOf(l, name).uncounted && html` <span class="shadow" title="It does not count against the limit that other requests name">no limit</span>`}
       <span class="odd"><${Unusual} lease=${l} ...${{usual, heldLong}} /></span>`,
   },
   named ? {title: "Slots", class: "from at-3", width: 160, cell: l => permitsOf(l, name).slot_names?.join(", ")} : {

@@ -51,6 +51,7 @@ func TestDisplaysCountOnlyTheHoldersOfAnAddedLimit(t *testing.T) {
 	for range 3 {
 		s.expectOutput("acquire api --rate 1000/m --ttl 1h --holder bystander")
 	}
+	s.expectOutput("ps api", "!none")
 	s.expectOutput("acquire api --limit 1 --ttl 1h --wait 0 --holder locker")
 
 	const use = "1 of 1, and 3 without a limit"
@@ -58,6 +59,8 @@ func TestDisplaysCountOnlyTheHoldersOfAnAddedLimit(t *testing.T) {
 	s.expectOnTerminal("get api", use, "!named_use")
 	s.expectOutput("get api", "in_use       4\n", "named_use    "+use)
 	s.expectOutput("ls", "!"+use)
+	s.expectOutput("ps api --holder bystander", "\tnone\n")
+	s.expectOutput("ps api --holder locker", "!none")
 	s.expectOutput("why api", "api (1 of 1) is held by locker", "!bystander")
 }
 
