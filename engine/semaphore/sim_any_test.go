@@ -75,7 +75,7 @@ func (m *model) followLeftOutNames() {
 			continue
 		}
 		shown, waits := m.state.Waiter(m.now, r.ID)
-		remaining := modelRequest{Acquire: Acquire{Wants: slices.Concat(shown.Wants, shown.Alternatives)}}
+		remaining := modelRequest{Wants: slices.Concat(shown.Wants, shown.Alternatives)}
 		r.Wants = slices.DeleteFunc(slices.Clone(r.Wants), func(w Want) bool {
 			if remaining.wants(w.Semaphore) || !waits {
 				return false
