@@ -91,10 +91,15 @@ func (l *Log) save() {
 // Sync stores the audit events that could not be stored when they happened, and loads those of earlier leaders.
 // The leader calls it regularly, so after an error the next call tries again.
 func (l *Log) Sync() {
+	l.Flush()
+	_ = l.Load()
+}
+
+// Flush stores the audit events that are not stored yet, and waits for that.
+func (l *Log) Flush() {
 	if len(l.unsavedAuditEvents()) > 0 {
 		l.save()
 	}
-	_ = l.Load()
 }
 
 func (l *Log) unsavedAuditEvents() (unsaved []entry) {
