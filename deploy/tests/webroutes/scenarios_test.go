@@ -49,6 +49,7 @@ var scenarios = []struct {
 	{name: "tokens that a policy has priced stay", run: keepAPolicysTokens},
 	{name: "a request admits three times", run: admitThreeTimes},
 	{name: "two middlewares of a limiter are settled as one", run: settleTwoMiddlewares},
+	{name: "a second cost above the burst gives 422", run: refuseASecondCostAboveTheBurst},
 	{name: "a settle outlasts a timeout, a hang-up and an outage", run: settleTokensAfterTrouble},
 	{name: "no user becomes a label", run: hideUsersFromMetrics},
 	{name: "an outage reaches balances, reset and settle", run: answerCallsInAnOutage},
