@@ -41,23 +41,30 @@ func idOf(info os.FileInfo) fileID {
 	return fileID{device: uint64(stat.Dev), inode: stat.Ino} //nolint:unconvert // Dev has 32 bits on MIPS.
 }
 
-// writtenFiles returns the sizes of the job's regular files that a process has open for writing.
+// writtenFiles returns the job's regular files that a process has open for writing.
 //
 // Others may append to the same file, as to a shared log. So a file in append mode counts only up to the descriptor's
 // position, which their writes do not move. In other modes the position misses pwrite and an unfinished copy_file_range.
-func writtenFiles(pid int) map[fileID]int64 {
+func writtenFiles(pid int) (files []writtenFile) {
 	const regular = 0
-	sizes := map[fileID]int64{}
 	for descriptor, info := range filesOfJob(pid, regular) {
 		flags, size := openMode(pid, descriptor)
 		if flags&syscall.O_APPEND == 0 {
 			size = info.Size()
 		}
 		if allowsWriting(flags) {
-			sizes[idOf(info)] = max(size, sizes[idOf(info)])
+			files = append(files, writtenFile{id: idOf(info), size: size, isStderr: descriptor == "2"})
 		}
 	}
-	return sizes
+	return files
+}
+
+// transferredBytes returns how many bytes a process and its reaped children have read and written. Both counts are 0
+// if the system hides them. See proc_pid_io(5).
+func transferredBytes(pid int) (read, written uint64) {
+	counters, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	_, _ = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
+	return read, written
 }
 
 // listens reports whether a process listens on a TCP port. A Unix socket is no sign of a server, because ssh listens on

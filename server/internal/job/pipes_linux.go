@@ -64,6 +64,9 @@ func readsOutputOf(pid, writer int) bool {
 	return isSameFile(input, descriptorPath(writer, "1")) || isSameFile(input, descriptorPath(writer, "2"))
 }
 
+// pipesInto reports whether the standard output of a process is the pipe of reader.
+func pipesInto(pid, reader int) bool { return isSameFile(descriptorPath(pid, "1"), inputPipe(reader)) }
+
 // isAbandonedHelper reports whether a process has read all its requests from one pipe, and answers into another pipe
 // that nobody reads any more. The worker of a build tool is left behind like that.
 func isAbandonedHelper(pid int) bool {
