@@ -159,7 +159,7 @@ func (r request) forGo() client.Request {
 	duration := func(text, fallback string) time.Duration { return must(time.ParseDuration(cmp.Or(text, fallback))) }
 	converted := client.Request{
 		Limit: r.Limit, Rate: r.Rate, Peek: r.Peek, Key: r.Key, TakeOver: r.TakeOver,
-		Attributes: r.Attributes, Cost: r.Cost,
+		Also: r.Also, Attributes: r.Attributes, Cost: r.Cost,
 		Supersede: r.Supersede, SupersedeHolders: r.SupersedeHolders, ReleaseOnDisconnect: r.ReleaseOnDisconnect,
 		Wait:    cmp.Or(duration(r.Wait, "24h"), client.NoWait),
 		Stay:    duration(r.Stay, "0"),

@@ -38,6 +38,14 @@ func takeAnyOne(t *testing.T, a *actor) {
 	if e := a.acquireAny("anna", request{}, "galaxy").expect("granted"); e.Semaphore != "galaxy" {
 		t.Errorf("got %+v for a list of one name, want galaxy", e)
 	}
+
+	// The held pixel must not become one more alternative to a free key.
+	for _, r := range []request{{Limit: 1, Also: map[string]int{"pixel": 1}}, {Limit: 1, Permits: "all_free"}} {
+		e := a.acquireAny("anna", r, "key/b", "key/c").expect("failed")
+		if !strings.Contains(strings.ToLower(e.Detail), "cannot be combined with also or all") {
+			t.Errorf("got %+v for %+v, want a refusal of that option", e, r)
+		}
+	}
 }
 
 func withholdAnyFromOldServer(t *testing.T, a *actor) {

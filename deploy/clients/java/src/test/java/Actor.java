@@ -62,6 +62,7 @@ final class Actor {
 
     record Options(
             String permits,
+            Map<String, Integer> also,
             int limit,
             String rate,
             boolean peek,
@@ -356,6 +357,9 @@ final class Actor {
         r = o.takeOver ? r.takeOver() : r;
         r = o.ttl == null ? r : r.ttl(duration(o.ttl));
         r = o.supersede == null ? r : o.supersedeHolders ? r.supersedeHolders(o.supersede) : r.supersede(o.supersede);
+        for (var also : orEmpty(o.also).entrySet()) {
+            r = r.also(also.getKey(), also.getValue());
+        }
         for (var attribute : orEmpty(o.attributes).entrySet()) {
             r = r.attribute(attribute.getKey(), attribute.getValue());
         }

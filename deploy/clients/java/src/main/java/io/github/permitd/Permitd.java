@@ -62,7 +62,7 @@ public final class Permitd implements AutoCloseable {
      * Waits for a lease of exactly one of up to 16 semaphores: the first that can serve the request.
      * {@link Lease#semaphore} says which. At each name, the request means what it would for that name alone.
      *
-     * @throws IllegalArgumentException if the list is empty, or the request cannot be sent
+     * @throws IllegalArgumentException if the list is empty, or the request has also or allFree, or cannot be sent
      * @throws PermitdException in an outage or if refused, with the kind no_permit when the wait is over
      * @throws InterruptedException if the thread is interrupted
      */
@@ -74,7 +74,7 @@ public final class Permitd implements AutoCloseable {
     /**
      * {@link #acquireAny} without blocking.
      *
-     * @throws IllegalArgumentException if the list is empty, or the request cannot be sent
+     * @throws IllegalArgumentException if the list is empty, or the request has also or allFree, or cannot be sent
      */
     public CompletableFuture<Lease> acquireAnyAsync(List<String> semaphores, Request request) {
         Request forAny = request.forAnyOf(semaphores);
