@@ -27,6 +27,12 @@ func checkLeaseArg(_ *cobra.Command, args []string) error {
 	return nil
 }
 
+// leaseIn returns the lease string in the output of permitd acquire, which with --any also has a name.
+func leaseIn(arg string) string {
+	lease, _, _ := strings.Cut(arg, " ")
+	return lease
+}
+
 // NewRenew returns the command permitd renew.
 func NewRenew() *cobra.Command {
 	r := &cli.Remote{}
@@ -38,7 +44,7 @@ func NewRenew() *cobra.Command {
 		Args:    cobra.MatchAll(cobra.ExactArgs(1), checkLeaseArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				g, err := c.Renew(ctx, args[0], ttl)
+				g, err := c.Renew(ctx, leaseIn(args[0]), ttl)
 				if err != nil {
 					return err
 				}
@@ -75,7 +81,7 @@ func NewRelease() *cobra.Command {
 			}
 			return r.CallServer(cmd, timeout, func(ctx context.Context, c *client.Client) error {
 				stop := cli.ShowWait(cmd, "the server; retrying the release for up to "+parse.FormatDuration(timeout))
-				released, err := releaseWithRetries(ctx, c, args[0], options)
+				released, err := releaseWithRetries(ctx, c, leaseIn(args[0]), options)
 				stop()
 				if releaseMayWorkLater(err) {
 					return fmt.Errorf("%w\nthe permits may still be taken; it is safe to repeat the release", err)
