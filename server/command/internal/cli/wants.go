@@ -30,7 +30,7 @@ func CheckWants(cmd *cobra.Command, args []string) error {
 		case isRepeated && cmd.Name() == "consume":
 			Warn(cmd, "%s is named twice, but pays once; to pay more, use --cost", name)
 		case isRepeated:
-			Warn(cmd, "%v", namedTwice(args, name))
+			Warn(cmd, "%v", namedTwice(cmd, args, name))
 		case name != strings.TrimSpace(name), strings.Contains(name, "*"), strings.Contains(name, ",") && permits != "1":
 			Warn(cmd, "%q is the literal name of one semaphore", name)
 		case permits == "all_free" && wait > 0 && cmd.Flags().Changed("wait"):
@@ -57,7 +57,7 @@ func checkWant(cmd *cobra.Command, args []string, i int) error {
 	literal := "\nif that is the name of a semaphore, write " + shellword.Quote(arg) + "=1"
 	switch {
 	case losesPermits && !consumes:
-		return namedTwice(args, name)
+		return namedTwice(cmd, args, name)
 	case isAmount && consumes:
 		budget := "BUDGET"
 		if cmd.Flags().Changed("rate") {
@@ -97,8 +97,11 @@ func permitsOf(args []string, semaphore string) (all []string) {
 	return all
 }
 
-// namedTwice advises to name a semaphore once, with the sum of its permits.
-func namedTwice(args []string, name string) error {
+// namedTwice advises to name a semaphore once, with the sum of its permits unless only one of the arguments counts.
+func namedTwice(cmd *cobra.Command, args []string, name string) error {
+	if takesAny, _ := cmd.Flags().GetBool("any"); takesAny {
+		return fmt.Errorf("%s is named twice; with --any, name each semaphore once", name)
+	}
 	sum := 0
 	for _, permits := range permitsOf(args, name) {
 		n, _ := parse.Int(permits) // A missing number means 1.
