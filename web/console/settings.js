@@ -163,8 +163,8 @@ function definitionOf(fields, shown) {
   return edited
 }
 
-/** @type {(definition: Definition) => Definition} leaves out a limit that follows from the slots */
-const withoutImpliedLimit = definition => definition.slots ? {...definition, limit: undefined} : definition
+/** @type {(edited: Definition, before: Definition) => Definition} lets the limit follow the slots, unless somebody has typed it */
+const withoutImpliedLimit = (edited, before) => edited.slots && edited.limit === before.limit ? {...edited, limit: undefined} : edited
 
 /**
  * editorOf returns the form of a semaphore or a template, and the function that saves it. After a conflict, the form
@@ -182,7 +182,7 @@ export function editorOf(seen) {
     if (shown === seen.definition && editedFields(fields, shown).length === 0) return didNothing
     const before = seen.definition
     const edited = definitionOf(fields, shown)
-    const {rev} = await save(seen, "PUT", withoutImpliedLimit(edited)).catch(error => {
+    const {rev} = await save(seen, "PUT", withoutImpliedLimit(edited, before)).catch(error => {
       if (error.changes) shown = rebased(before, edited, seen.definition)
       throw error
     })
@@ -201,6 +201,6 @@ export const NewSettings = () => html`<div class="fields">
  * @param {Fields} fields
  */
 export function newDefinition({rate, ...fields}) {
-  const d = withoutImpliedLimit(definitionOf({...fields, budgets: `${rate}\n${fields.budgets}`.trim()}))
+  const d = definitionOf({...fields, budgets: `${rate}\n${fields.budgets}`.trim()})
   return d.limit || d.slots || hasBudgets(d) ? d : {...d, limit: 1}
 }

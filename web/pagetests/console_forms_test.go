@@ -94,6 +94,24 @@ func TestSavingAnUntouchedFormChangesNothing(t *testing.T) {
 	changesNothing("Resize it")
 }
 
+func TestALimitThatContradictsTheSlotsIsRefused(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/job-*", `{"slots":["a","b"]}`)
+	v := openTab(t, s.url+"/#/?template=job-*")
+	v.openDialog("Edit the template…")
+
+	v.fillField("limit", "5")
+	v.click("Save the template")
+	v.waitForText("is the number of named slots, 2")
+
+	// An untouched limit follows the slots.
+	v.fillField("limit", "2")
+	v.fillField("slots", "a,b,c")
+	v.submitDialog("Save the template")
+	expectParts(t, s.mustRequest("GET", "templates/job-*", ""), `"limit":3`)
+}
+
 // The form writes the rate otherwise than the server, and its lines cannot show the space in a tenant's name.
 func TestAnEditOfOneBudgetKeepsEverythingElse(t *testing.T) {
 	t.Parallel()
