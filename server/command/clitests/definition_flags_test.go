@@ -92,7 +92,7 @@ func TestLimitsAndRevokingFromTheCommandLine(t *testing.T) {
 		},
 		{"consume api --cost t=1500 --json", 0, "999998500"},
 		{"consume api --cost t=1500", 75, `api has too little left in its budget "t"`},
-		{"consume api --cost tt=1500", 64, `names "tt", which no budget counts; did you mean t?`},
+		{"consume api --cost ts=1500", 64, `names "ts", which no budget counts; did you mean t?`},
 		{"consume api --cost u=1500", 0, `warning: cost "u" is ignored: the budgets of api count t`},
 		{"ls api", 0, "\tthrottled by t\t"},
 		{"refill api --share=", 64, "is empty"},

@@ -63,7 +63,7 @@ func TestRedisThatForgetsItsMoveStartsNoSecondCluster(t *testing.T) {
 	three := old.Addr + "," + added.Addr + "/1," + added.Addr + "/2"
 	server, url := startServer(t, "--redis", old.Addr)
 	awaitExit(t, 0, "health", "--url", url)
-	mustRunAll(t, url, "create db 1")
+	mustRunAll(t, url, "create db 1", "acquire db")
 	nodes := func() string { return fmt.Sprint(permitd(t, "", "nodes", "--url", url)) }
 	old.Do("SAVE")
 	// The node says "moved" just before it joins the new list. A server that polled at that moment would exit.
