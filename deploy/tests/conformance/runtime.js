@@ -107,7 +107,7 @@ const cases = {
     const client = inStore(new class extends Permitd {}(url, {token}))
     const plain = await client.acquire("gpu", {limit: 1})
     const lease = inStore(inStore(plain))
-    const fields = "id permits slots slotNames cost budgets warnings fence holder overLimit signal".split(" ")
+    const fields = "id permits semaphore slots slotNames cost budgets warnings fence holder overLimit signal".split(" ")
     assert.deepEqual(Object.keys(JSON.parse(JSON.stringify(lease))), fields)
     assert.deepEqual(Reflect.ownKeys({...lease, ...client}), fields)
     assert.ok(Object.getOwnPropertyDescriptor(plain, "signal").get, "a store that wraps fields would wrap the signal")
