@@ -6,7 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The quick steps come first.
-steps="build redis-matrix nextjs replay ordinary sim model-check race chaos mutate"
+steps="build redis-matrix firefox nextjs replay ordinary sim model-check race chaos mutate"
 [ $# -gt 0 ] || set -- $steps
 for name; do
 	case " $steps " in
@@ -45,6 +45,7 @@ limits_nextjs() {
 check() {
 	case $1 in
 	build) make build && serves_without_cgo "$PWD/permitd" ;;
+	firefox) go test -vet=off -count=1 -timeout 0 -parallel 4 -run 'AllClients/.*Firefox' ./deploy/tests/conformance -firefox ;;
 	nextjs) limits_nextjs ;;
 	replay) replays_exactly ;;
 	ordinary) make bench ROWS=ordinary ;;

@@ -169,7 +169,7 @@ func forActors(t *testing.T, needs abilities, name string, run func(*testing.T, 
 		forRuntimes(t, name, run)
 	}
 	for language, kind := range actors {
-		if (kind.can|timed)&needs == needs {
+		if (kind.can|timed)&needs == needs && (language != firefoxActor || *allInFirefox) {
 			t.Run(language+name, func(t *testing.T) {
 				if kind.can&needs&timed != 0 && !*useRelease {
 					onVirtualTime(t, func(t *testing.T) { run(t, kind.start) })
@@ -182,7 +182,10 @@ func forActors(t *testing.T, needs abilities, name string, run func(*testing.T, 
 	}
 }
 
-var allRuntimes = flag.Bool("runtimes", false, "run all scenarios in Bun and Deno, too")
+var (
+	allRuntimes  = flag.Bool("runtimes", false, "run all scenarios in Bun and Deno, too")
+	allInFirefox = flag.Bool("firefox", false, "run all scenarios in Firefox, too")
+)
 
 func forRuntimes(t *testing.T, name string, run func(*testing.T, starter)) {
 	for runtime, begin := range map[string]starter{"Bun": inBun, "Deno": inDeno} {
