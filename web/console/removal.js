@@ -33,7 +33,7 @@ async function describeSpending(semaphore) {
 
 /** @type {(spending: string) => unknown} */
 const warnOfSpending = spending => spending && warning(`A rate or a quota is in use: ${spending}. ` +
-  "Its balance is forgotten, so callers start again with a full budget.")
+  "What was spent is forgotten, so callers start again with a full budget.")
 
 const TypeName = () => html`<${Field} name="typed" label="Type its name to delete it anyway" required />`
 
