@@ -82,8 +82,8 @@ var operatorOverlapBugs = []overlapBug{
 		edit{"return policies.Change{By:", "if MUTANT { c.IfRev = 0 }; return policies.Change{By:"},
 	},
 	{
-		"a freeze replaces a template's reason", "freeze.go", twin + "^a_freeze$",
-		off("present.Definition.Paused && f.paused"),
+		"a freeze replaces an inner template's reason", "freeze.go", twin + "^a_freeze$",
+		off("!f.mustChange(&present.Definition)"),
 	},
 	{
 		"a freeze undoes a template's change", "freeze.go", twin + "^a_freeze$",
@@ -98,7 +98,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a freeze goes on without its template", "freeze.go", twin + "^a_freeze$",
-		edit{"t.Pattern != f.pattern", "(MUTANT || t.Pattern != f.pattern)"},
+		edit{"Template) && t.Pattern != f.pattern", "Template) && (MUTANT || t.Pattern != f.pattern)"},
 	},
 	{
 		"a freeze claims another's change of a template", "freeze.go", twin + "^the_end_of_a_freeze$",
@@ -110,7 +110,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a freeze fails for a deleted semaphore", "freeze.go", twin + "^a_freeze$",
-		off("errors.Is(err, semaphore.ErrUnknownSemaphore)"),
+		edit{"if errors.Is(err, semaphore.ErrUnknownSemaphore)", "if !MUTANT && errors.Is(err, semaphore.ErrUnknownSemaphore)"},
 	},
 	{
 		"a freeze replaces a semaphore's reason", "freeze.go", twin + "^a_freeze$",
