@@ -2,8 +2,7 @@ package client
 
 import "testing"
 
-// A server refuses a field that it does not know, even if that is false. With encoding/json/v2, a number or a boolean
-// needs the tag omitzero, because omitempty keeps it.
+// A server refuses a field that it does not know, even if that is false.
 func TestAMessageLeavesOutTheOptionsThatAreNotSet(t *testing.T) {
 	for want, m := range map[string]any{
 		`{"type":"","ref":""}`:                       &acquireMessage{},
