@@ -59,11 +59,17 @@ func handleDocs(mux *http.ServeMux) {
 	}
 	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
 	mux.HandleFunc("GET /docs/", serveMissingPage)
-	// http.RedirectHandler would make the address absolute, which is wrong where a proxy serves permitd below a path.
-	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Location", "docs/")
+	mux.Handle("GET /docs", redirectTo("docs/"))
+	mux.Handle("GET /problems", redirectTo("docs/api#errors")) // The type of each error is /problems#KIND.
+}
+
+// redirectTo answers with a relative address. http.RedirectHandler would make the address absolute, which is wrong where
+// a proxy serves permitd below a path.
+func redirectTo(address string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Location", address)
 		w.WriteHeader(http.StatusFound)
-	})
+	}
 }
 
 // serveMissingPage answers an unknown address below /docs/. A browser gets a page with the navigation and the search.
@@ -75,8 +81,7 @@ func serveMissingPage(w http.ResponseWriter, r *http.Request) {
 	case !strings.Contains(r.Header.Get("Accept"), "text/html"):
 		http.NotFound(w, r)
 	case depth > 0: // The links of a page work only directly below /docs/. So /docs/api/ leads to /docs/api.
-		h.Set("Location", strings.Repeat("../", depth)+path.Base(r.URL.EscapedPath()))
-		w.WriteHeader(http.StatusFound)
+		redirectTo(strings.Repeat("../", depth)+path.Base(r.URL.EscapedPath()))(w, r)
 	default:
 		h.Set("Content-Type", contentTypes[".html"])
 		h.Set("Content-Security-Policy", docsCSP)
@@ -222,6 +227,10 @@ var accessibility = strings.NewReplacer(
 // inlineMarkup matches a backtick or a Markdown link, and captures the link's text.
 var inlineMarkup = regexp.MustCompile("`" + `|\[(.*?)\][(\[].*?[)\]]`)
 
+// repositoryLink matches a link to a file outside the manual, and captures the link's text. A server has no such file,
+// so its manual shows only that text.
+var repositoryLink = regexp.MustCompile(`(?s)<a href="\.\./[^"]*">(.*?)</a>`)
+
 // parse reads the Markdown of a page, and returns the page with its title, its sections and its body in HTML.
 func parse(name string) *page {
 	source := read("docs/" + name + ".md")
@@ -262,7 +271,7 @@ func parse(name string) *page {
 	if err := renderer.Render(&body, source, document); err != nil {
 		panic(err)
 	}
-	p.Body = template.HTML(accessibility.Replace(body.String()))
+	p.Body = template.HTML(accessibility.Replace(repositoryLink.ReplaceAllString(body.String(), "$1")))
 	return p
 }
 
