@@ -63,8 +63,8 @@ func handleDocs(mux *http.ServeMux) {
 	mux.Handle("GET /problems", redirectTo("docs/api#errors")) // The type of each error is /problems#KIND.
 }
 
-// redirectTo answers with a relative address. http.RedirectHandler would make the address absolute, which is wrong where
-// a proxy serves permitd below a path.
+// redirectTo answers with a relative address. http.RedirectHandler would make the address absolute, which is wrong
+// where a proxy serves permitd below a path.
 func redirectTo(address string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Location", address)
