@@ -7,7 +7,6 @@ import (
 
 	gocmp "github.com/google/go-cmp/cmp"
 
-	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -56,55 +55,5 @@ func TestEachNameOfAnyHasTheDecisionOfItsOwnPolicy(t *testing.T) {
 				t.Errorf("the lease (-want +got):\n%s", diff)
 			}
 		}
-	})
-}
-
-// A leader of the last release would drop the field, and take all the names.
-func TestAFollowerSendsAnyOnlyInACommandThatAnOlderLeaderRefuses(t *testing.T) {
-	a := anyOf(noWait, "a", "b")
-	a.LongerRates = []semaphore.Budget{{Amount: 9, Per: time.Hour}}
-	s := &sender{} // Without a goroutine, the command stays in the queue.
-
-	s.command(command{Acquire: &a})
-
-	if diff := gocmp.Diff(&command{AcquireAny: &a}, s.queue[0]); diff != "" {
-		t.Errorf("the command (-want +got):\n%s", diff)
-	}
-}
-
-// olderLeader passes commands on to a leader, and does not know acquires with Any.
-type olderLeader struct{ leaderConn }
-
-func (l olderLeader) command(c command) {
-	if c.Acquire != nil && c.Acquire.Any {
-		c.Acquire = nil
-	}
-	l.leaderConn.command(c)
-}
-
-// A leader grants a request, and fails before it answers. The next leader is older, and refuses the resent acquire. The
-// caller never gets the lease, so it must not stay taken for its TTL.
-func TestAGrantIsUndoneIfAnOlderLeaderRefusesItsResentAcquire(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := open(t, Config{})
-		leader := e.clients.leaderConn
-		silent := connectFakeLeader(e)
-		a := anyOf(time.Minute, "a", "b")
-		a.Limit = 1
-		a.Key = "job"
-		request := requestLease(e, a, autoRenewed)
-		unanswered := <-silent
-		unanswered.N = 0 // The answer then matches no command.
-		leader.command(unanswered)
-		synctest.Wait()
-		if s, err := e.Semaphore(t.Context(), "a"); err != nil || s.Status.InUse != 1 {
-			t.Fatalf("got %+v, %v, want the first leader's grant", s.Status, err)
-		}
-
-		e.clients.connect(olderLeader{leader}, e.clients.term)
-
-		request.expectFailure(t, semaphore.ErrUpgradeRequired)
-		synctest.Wait()
-		assertFree(t, e, "a")
 	})
 }

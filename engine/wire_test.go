@@ -4,13 +4,15 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A follower of the last release sends some acquires as "acquire_named". The rate allows one consume an hour.
-func TestALeaderAppliesARateUnderEitherNameOfTheCommand(t *testing.T) {
-	for _, name := range []string{"acquire", "acquire_named"} {
+// A follower of the last release has two more names for the command "acquire". The rate allows one consume an hour.
+func TestALeaderAppliesAnAcquireUnderEachNameOfTheCommand(t *testing.T) {
+	for _, name := range []string{"acquire", "acquire_any", "acquire_peek"} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork()
 			n.start(t, "leader", newMemoryNodes(1), Config{})
@@ -30,14 +32,36 @@ func TestALeaderAppliesARateUnderEitherNameOfTheCommand(t *testing.T) {
 	}
 }
 
-// A leader of the last release would drop the cost of a peek, and admit the call.
-func TestAFollowerSendsAPeekWithACostInACommandOfItsOwn(t *testing.T) {
-	peek := &Acquire{Peek: true, PeekCost: map[string]int64{"requests": 5}}
-	s := &sender{}
+// olderLeader passes commands on to a leader, but empties each acquire, as a leader decodes a command that it
+// does not know.
+type olderLeader struct{ leaderConn }
 
-	s.command(command{Acquire: peek})
+func (l olderLeader) command(c command) {
+	c.Acquire = nil
+	l.leaderConn.command(c)
+}
 
-	if got := s.queue[0].(*command); got.AcquirePeek != peek || got.Acquire != nil {
-		t.Errorf("got %+v, want only acquire_peek", got)
-	}
+// A leader grants a request, and fails before it answers. The next leader is older, and refuses the resent acquire. The
+// caller never gets the lease, so it must not stay taken for its TTL.
+func TestAGrantIsUndoneIfAnOlderLeaderRefusesItsResentAcquire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := open(t, Config{})
+		leader := e.clients.leaderConn
+		silent := connectFakeLeader(e)
+		a := Acquire{Wants: []Want{{Semaphore: "a", Permits: 1}}, Limit: 1, Key: "job", Wait: time.Minute}
+		request := requestLease(e, a, autoRenewed)
+		unanswered := <-silent
+		unanswered.N = 0 // The answer then matches no command.
+		leader.command(unanswered)
+		synctest.Wait()
+		if s, err := e.Semaphore(t.Context(), "a"); err != nil || s.Status.InUse != 1 {
+			t.Fatalf("got %+v, %v, want the first leader's grant", s.Status, err)
+		}
+
+		e.clients.connect(olderLeader{leader}, e.clients.term)
+
+		request.expectFailure(t, semaphore.ErrUpgradeRequired)
+		synctest.Wait()
+		assertFree(t, e, "a")
+	})
 }
