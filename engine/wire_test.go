@@ -32,6 +32,18 @@ func TestALeaderAppliesAnAcquireUnderEachNameOfTheCommand(t *testing.T) {
 	}
 }
 
+// A leader of the last release would drop the field, and charge a web request twice.
+func TestAFollowerSendsALimitersAcquireInACommandThatAnOlderLeaderRefuses(t *testing.T) {
+	a := &Acquire{Limiter: &semaphore.Limiter{Within: "first"}}
+	s := &sender{} // Without a goroutine, the command stays in the queue.
+
+	s.command(command{Acquire: a})
+
+	if got := s.queue[0].(*command); got.AcquireLimiter != a || got.Acquire != nil {
+		t.Errorf("got %+v, want only acquire_limiter", got)
+	}
+}
+
 // olderLeader passes commands on to a leader, but empties each acquire, as a leader decodes a command that it
 // does not know.
 type olderLeader struct{ leaderConn }

@@ -60,7 +60,7 @@ func (w *twinWithBystanders) addBystanders(a *Acquire) {
 	if isShrunk && a.Key != "" {
 		w.shrunk = append(w.shrunk, a.Key)
 	}
-	if isShrunk || a.Limit != 0 || a.Rate != nil || a.Refill || a.PerUser || a.AllFree || a.Any {
+	if isShrunk || a.Limit != 0 || a.Rate != nil || a.Refill || a.PerUser || a.Limiter != nil || a.AllFree || a.Any {
 		return
 	}
 	var names []string

@@ -51,9 +51,13 @@ type model struct {
 type modelRequest struct {
 	// Acquire has the values that count. If a policy has decided them, the Permits of its Wants are the weights.
 	Acquire
-	asked      *Acquire // It is nil unless a policy decides. See sim_policies_test.go.
-	refusals   int
-	promotedAt time.Duration // It is 0 unless an operator has promoted the request.
+	asked *Acquire // It is nil unless a policy decides. See sim_policies_test.go.
+	// sentCost is the cost that a request with Limiter.Paid sends. Its Cost is the rest.
+	sentCost map[string]int64
+	// isWeightless says that the request is within a held lease. See sim_limiters_test.go.
+	isWeightless bool
+	refusals     int
+	promotedAt   time.Duration // It is 0 unless an operator has promoted the request.
 
 	staysUntil time.Duration // The request waits without a caller until then. It is 0 while a call is open.
 	omitsPlace bool          // The next call has no Arrival, like each poll of permitd run.
@@ -298,6 +302,10 @@ func (m *model) handleRefusal(r *modelRequest) {
 	if r.Stay > 0 {
 		m.Fatalf("%v was refused without a stay, want it to stay in the queue", r)
 	}
+	if r.isWeightless {
+		m.checkWeightlessRefusal(r)
+		return
+	}
 	if r.Key == "" {
 		return
 	}
@@ -374,7 +382,7 @@ func (m *model) unservable(r *modelRequest) bool {
 		return true
 	}
 	return m.anyEnforced(r, func(w Want, b *book) bool {
-		for name, cost := range b.costs(r) {
+		for name, cost := range b.costs(r.withWholeCost()) {
 			if float64(cost) > b.accounts[name].capacity() {
 				return true
 			}
@@ -453,6 +461,11 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 
 	m.checkTerms(r, &l)
 
+	if r.isWeightless {
+		m.checkWeightlessGrant(r, l)
+		return
+	}
+
 	protected := m.protectedFrom(r) // This must be decided before the grant is in the books.
 	overLimit, paidFromFullBucket := false, false
 	for _, p := range l.Permits {
@@ -464,10 +477,7 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 		}
 		m.checkPermits(b, r, p)
 		paidFromFullBucket = paidFromFullBucket || b.mayPayFromFullBucket(r)
-		charged := b.charge(r)
-		if !maps.Equal(p.Cost, charged) {
-			m.Fatalf("%v was charged %v at %s, want %v", r, p.Cost, b.name, charged)
-		}
+		m.checkCharge(b, r, p)
 	}
 	if l.OverLimit != overLimit {
 		m.Fatalf("%v got %+v, want OverLimit to be %v, as its slots show", r, l, overLimit)
@@ -483,6 +493,13 @@ func (m *model) checkGrant(r *modelRequest, l Lease) {
 	if r.Consume {
 		delete(m.held, l.ID)
 		m.free(held, l.Permits...)
+	}
+}
+
+// checkCharge enters the cost of r in a book, and checks that the state has charged the same.
+func (m *model) checkCharge(b *book, r *modelRequest, p Permits) {
+	if charged := b.charge(r); !maps.Equal(p.Cost, charged) {
+		m.Fatalf("%v was charged %v at %s, want %v", r, p.Cost, b.name, charged)
 	}
 }
 

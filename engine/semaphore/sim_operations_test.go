@@ -359,7 +359,7 @@ func (g *generator) release() {
 // shrink gives back all permits of a lease but one.
 func (g *generator) shrink() {
 	l := g.drawLease()
-	if l == nil || len(l.Permits) > 1 || l.Permits[0].Weight == 1 {
+	if l == nil || len(l.Permits) > 1 || l.Permits[0].Weight <= 1 {
 		return
 	}
 	g.logStep("shrink %s", l.ID)

@@ -36,6 +36,7 @@ func (r *modelRequest) beforePolicy() Acquire {
 	if r.omitsPlace {
 		a.Arrival = 0
 	}
+	a.Cost = r.withWholeCost().Cost
 	if r.asked != nil {
 		a.Wants, a.Cost, a.Priority, a.TTL, a.Stay = r.asked.Wants, nil, 0, 0, r.asked.Stay
 	}
@@ -82,7 +83,7 @@ func (m *model) checkTerms(r *modelRequest, l *Lease) {
 	want := r.afterPolicy()
 	hasPermits := slices.EqualFunc(want.Wants, l.Permits, func(w Want, p Permits) bool {
 		sameNumbers := p.Requested == w.Permits && p.Weight == cmp.Or(w.Weight, w.Permits)
-		return p.Semaphore == w.Semaphore && p.Note == w.Note && (sameNumbers || r.AllFree)
+		return p.Semaphore == w.Semaphore && p.Note == w.Note && (sameNumbers || r.AllFree || r.isWeightless)
 	})
 	switch {
 	case !hasPermits:

@@ -42,7 +42,7 @@ func (s *State) heldBy(sem *semaphore, refused *request, o Obstacle) (oldest *He
 		if r.state != stateHeld && skipped == 0 {
 			return true
 		}
-		if r.state != stateHeld || (skipsUncounted && r.permits(sem).Uncounted) {
+		if r.state != stateHeld || r.isWeightless() || (skipsUncounted && r.permits(sem).Uncounted) {
 			skipped++
 			return skipped < ageScanMax
 		}

@@ -185,6 +185,7 @@ func (c *channel) readMessage(buf *messageBuffer, r io.Reader) error {
 type queuedEvent struct {
 	engine.Event
 	ref, leaseID string
+	limiter      *api.Limiter
 }
 
 // send queues a message. It never blocks.
@@ -306,6 +307,10 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 		if e, ok := m.(queuedEvent); ok {
 			e.Refused = c.hub.presenter.VisibleRefusal(e.Refused, c.who.Load())
 			m = c.hub.presenter.MessageOf(&e.Event, e.ref, e.leaseID)
+			if granted, ok := m.(api.GrantedMessage); ok && e.limiter != nil {
+				granted.Bill = e.limiter.BillFor(e.Granted)
+				m = granted
+			}
 		}
 		if refused, ok := m.(api.RefusedMessage); ok {
 			refused.Problem = api.VisibleProblem(refused.Problem, c.who.Load())
