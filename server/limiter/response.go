@@ -21,7 +21,7 @@ type responseWriter struct {
 
 // begin notes that something is sent, unless the permit is lost.
 func (w *responseWriter) begin() error {
-	err := w.admission.permit.lost()
+	err := w.admission.lost()
 	w.begun = w.begun || err == nil
 	return err
 }
@@ -60,13 +60,20 @@ func (w *responseWriter) CloseNotify() <-chan bool {
 // Hijack lets the connection hold the permit too, since a WebSocket often outlives the handler that has accepted it.
 func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffers, err := http.NewResponseController(w.ResponseWriter).Hijack()
-	p := w.admission.permit
-	if err != nil || !p.join() {
+	if err != nil {
 		return conn, buffers, err
 	}
 	w.hijacked = true
-	p.onLoss(func(error) { _ = conn.Close() })
-	held := &heldConn{Conn: conn, leave: sync.OnceFunc(p.leave)}
+	var joined []*part
+	for _, p := range w.admission.parts {
+		if p.join() {
+			joined = append(joined, p)
+		}
+		if p.hasConcurrency() {
+			p.onLoss(func(error) { _ = conn.Close() })
+		}
+	}
+	held := &heldConn{Conn: conn, leave: sync.OnceFunc(func() { leaveAll(joined) })}
 	// A connection that the program drops without closing it must not keep its permit for ever.
 	runtime.AddCleanup(held, func(leave func()) { leave() }, held.leave)
 	return held, buffers, nil
@@ -74,11 +81,11 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 
 // finish keeps a response from looking complete if the permit was lost. The handler must have returned.
 func (w *responseWriter) finish() {
-	cause := w.admission.permit.lost()
+	cause := w.admission.lost()
 	if cause == nil || w.hijacked {
 		return
 	}
-	w.admission.limiter.warn("a limiter cuts a response off", "error", cause)
+	w.admission.parts[0].limiter.warn("a limiter cuts a response off", "error", cause)
 	switch {
 	case !w.begun:
 		sendProblem(w.ResponseWriter, http.StatusInternalServerError)

@@ -20,14 +20,35 @@ type (
 	limiterKey  struct{}
 )
 
-// ForLimiter declares that a limiter releases the lease of Acquire, at a time that the program cannot foresee. Settle
-// and Backoff then do not fail after the release.
-func ForLimiter(ctx context.Context) context.Context {
-	return context.WithValue(ctx, limiterKey{}, true)
+// Limiter is the field limiter of an acquire or a consume, with what the package limiter needs of the answer.
+type Limiter struct {
+	Within  string           `json:"within,omitempty"`
+	Paid    map[string]int64 `json:"paid,omitempty"`
+	NewPlan bool             `json:"new_plan,omitempty"`
+
+	// Bill is set before the call returns its grant.
+	Bill Bill `json:"-"`
+	// OwnPart turns the argument of Lease.Settle into the part that this lease reports. Default: all of it.
+	OwnPart func(used map[string]int64) map[string]int64 `json:"-"`
 }
 
-// IsForLimiter reports whether ctx comes from ForLimiter.
-func IsForLimiter(ctx context.Context) bool { return ctx.Value(limiterKey{}) != nil }
+// Bill is the part of a grant that answers a Limiter.
+type Bill struct {
+	Paid         map[string]int64 `json:"paid"`
+	TokensFollow bool             `json:"tokens_follow"`
+}
+
+// WithLimiter makes Acquire or Consume send l. The limiter releases the lease at a time that the program cannot
+// foresee, so Settle and Backoff do not fail after the release.
+func WithLimiter(ctx context.Context, l *Limiter) context.Context {
+	return context.WithValue(ctx, limiterKey{}, l)
+}
+
+// LimiterOf returns what WithLimiter has set, or nil.
+func LimiterOf(ctx context.Context) *Limiter {
+	l, _ := ctx.Value(limiterKey{}).(*Limiter)
+	return l
+}
 
 // WithPrivateKey declares that no other call will use the request's idempotency key. Grant tells the server so by
 // sending the key as the ID of its call, and the server then keeps no place in the queue after a refusal.

@@ -1,0 +1,222 @@
+package limiter
+
+// This file has what an admission has of one limiter: one consume or one lease, which pays at its grant.
+//
+// A request can meet one limiter twice, as on a router and again on one of its routes. With a concurrency of 1 it would
+// then wait for its own permit. So each Admission travels in the request's context, and a later request to the server
+// says that it is within the first lease. A second Handler also says what the first has paid, and pays only the rest.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/permitd/permitd/server/client"
+	"github.com/permitd/permitd/server/internal/callopt"
+	"github.com/permitd/permitd/server/internal/limiting"
+)
+
+// part is what an admission has of one limiter.
+type part struct {
+	limiter   *Limiter
+	semaphore string
+	call      Call
+	// rate and costs are those that the server is sent.
+	rate  string
+	costs map[string]int64
+	// message is nil for a plain consume, which costs the server less.
+	message *callopt.Limiter
+	// consumed is the grant of a part without a lease.
+	consumed client.Consumed
+	// lease is nil in an outage, and unless takesLease.
+	lease *client.Lease
+
+	// outer is the part whose permit the request holds already, or nil. It is held until this part is released.
+	outer *part
+	// base is the part of an earlier Handler, whose payment counts towards this one's cost, or nil.
+	base *part
+	// holders counts the admission, the parts within this one, and hijacked connections. It is 0 after the release.
+	holders atomic.Int32
+	// freeLocal ends the count of the request in its own process. It is nil if the request is not counted.
+	freeLocal func()
+	// namedTokens says that a settle has named the tokens, which then no longer follow the requests.
+	namedTokens atomic.Bool
+}
+
+func (a *Admission) addPart(l *Limiter, user string, call Call) error {
+	semaphore, err := l.semaphoreOf(user)
+	if err == nil {
+		a.parts = append(a.parts, &part{limiter: l, semaphore: semaphore, call: call})
+	}
+	return err
+}
+
+func (p *part) hasConcurrency() bool { return p.limiter.options.Concurrency > 0 }
+
+func (p *part) isEstimate() bool { return p.call.Cost != nil || p.call.Costs != nil }
+
+// takesLease is true with Also too, because a consume cannot be refunded.
+func (p *part) takesLease() bool { return p.hasConcurrency() || p.isEstimate() || len(p.call.Also) > 0 }
+
+// budgets returns the balances for the headers.
+func (p *part) budgets() map[string]client.Balance {
+	if p.lease != nil {
+		return limiting.Enforced(p.lease.Budgets, p.lease.Trial)
+	}
+	return limiting.Enforced(p.consumed.Budgets, p.consumed.Trial)
+}
+
+// ask has the server admit one part of a.
+func (a *Admission) ask(p *part) (err error) {
+	l := p.limiter
+	request := l.requestFor(p.call)
+	if last := a.findEarlier(p, func(*Admission, *part) bool { return true }); last != nil {
+		request.Rate = cmp.Or(p.call.Rate, last.rate)
+	}
+	p.rate = request.Rate
+	p.costs = request.Cost
+	p.base = a.findEarlier(p, func(e *Admission, _ *part) bool { return a.byHandler && e.byHandler && e != a })
+	p.holders.Store(1)
+	outer := a.joinPermit(p)
+	if p.takesLease() {
+		p.outer = outer
+	} else if outer != nil {
+		defer outer.leave()
+	}
+	if outer != nil && outer.lease == nil { // The request was let through during an outage.
+		return nil
+	}
+
+	ctx := a.ctx
+	if p.takesLease() || p.base != nil || outer != nil {
+		p.message = p.newMessage(outer)
+		ctx = callopt.WithLimiter(ctx, p.message)
+	}
+	if p.takesLease() {
+		return a.acquire(ctx, p, request)
+	}
+	p.consumed, err = l.consume(ctx, p.semaphore, request)
+	return l.unlessFailingOpen(err)
+}
+
+// joinPermit returns the part that has the request's permit for the user of p, or nil. The caller must leave it.
+func (a *Admission) joinPermit(p *part) *part {
+	last := a.findEarlier(p, func(_ *Admission, q *part) bool { return q.takesLease() })
+	if last == nil || !cmp.Or(last.outer, last).join() {
+		return nil
+	}
+	return cmp.Or(last.outer, last)
+}
+
+func (p *part) newMessage(outer *part) *callopt.Limiter {
+	message := &callopt.Limiter{}
+	if outer != nil {
+		message.Within = outer.lease.ID
+	}
+	if p.base != nil {
+		message.Paid = p.base.paid()
+		message.OwnPart = p.settleBase
+	}
+	return message
+}
+
+// acquire takes the lease of p. With a concurrency, it makes the admission's context end when that lease is lost.
+func (a *Admission) acquire(ctx context.Context, p *part, request client.Request) error {
+	l := p.limiter
+	request.Limit = l.options.Concurrency
+	request.PerUser = true
+	takesPermit := p.hasConcurrency() && p.outer == nil
+
+	// A caller that leaves ends the wait. It does not end the lease, whose context derives from asking.
+	asking, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	stopWatching := context.AfterFunc(ctx, func() { cancel(callopt.ErrUnused) })
+	err := l.ask(asking, cancel, request, func(r client.Request) (err error) {
+		p.lease, err = l.client.Acquire(asking, p.semaphore, r)
+		return err
+	})
+	if callerLeft := !stopWatching(); callerLeft {
+		cancel(callopt.ErrUnused) // The AfterFunc may not have run yet, and the release must undo the grant.
+		return context.Cause(ctx)
+	}
+	if err != nil {
+		if err = l.unlessFailingOpen(err); err == nil && takesPermit {
+			p.freeLocal, err = l.awaitLocalPermit(p.semaphore)
+		}
+		return err
+	}
+	if asking.Err() != nil { // The patience has ended just as the grant came, and with it the lease's context.
+		return errOutage
+	}
+
+	if p.outer != nil {
+		p.onLoss(cancel)
+	}
+	if !takesPermit { // The lease only carries the cost, so its loss cuts nothing off.
+		return nil
+	}
+	if l.options.FailOpen { // Otherwise an outage would double the user's concurrency.
+		p.freeLocal = l.takeLocalPermit(p.semaphore)
+	}
+	admitted, end := context.WithCancelCause(a.ctx)
+	a.ctx = admitted
+	p.onLoss(end)
+	return nil
+}
+
+// join adds a holder, who must call leave. It returns false if the part is released already.
+func (p *part) join() bool {
+	for n := p.holders.Load(); n > 0; n = p.holders.Load() {
+		if p.holders.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *part) leave() {
+	if p.holders.Add(-1) != 0 {
+		return
+	}
+	if p.freeLocal != nil {
+		p.freeLocal()
+	}
+	if p.lease != nil { // The end of the response is not sent until the handler returns, so this must not wait.
+		_ = p.lease.ReleaseAsync() // The request has ended, and the TTL ends a lease at the latest.
+	}
+	if p.outer != nil { // This comes last, so that the user's next request finds the corrected balances.
+		p.outer.leave()
+	}
+}
+
+func leaveAll(parts []*part) {
+	for _, p := range parts {
+		p.leave()
+	}
+}
+
+// permit returns the lease that has the permit under which p works. It is nil in an outage, and for a plain consume.
+func (p *part) permit() *client.Lease { return cmp.Or(p.outer, p).lease }
+
+// lost returns why the permit was lost, or nil.
+func (p *part) lost() error {
+	if p.permit() == nil {
+		return nil
+	}
+	if cause := context.Cause(p.permit().Context()); errors.Is(cause, client.ErrLost) {
+		return cause
+	}
+	return nil
+}
+
+// onLoss calls f in a goroutine of its own if the permit is lost before its release.
+func (p *part) onLoss(f func(cause error)) {
+	if p.permit() == nil {
+		return
+	}
+	context.AfterFunc(p.permit().Context(), func() {
+		if cause := p.lost(); cause != nil {
+			f(cause)
+		}
+	})
+}
