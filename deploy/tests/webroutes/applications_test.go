@@ -2,7 +2,8 @@
 //
 // Each framework has a small application in testdata or in go_application_test.go, which runs in two processes. All
 // scenarios share those, because a framework is slow to start. Each scenario has a permitd server of its own. To add a
-// framework, write its application and add it to frameworks. To add a scenario, add it to scenarios.
+// framework, write its application and add it to frameworks. To add a scenario, add it to scenarios, or
+// to accountScenarios if it is only about what a request pays.
 //
 // # The contract of an application
 //
@@ -21,6 +22,8 @@
 //	explicit  Whether the order's own user and call go to admit, although the framework has a middleware.
 //	settle    If this is present, the handlers answer and hold settle with that number or map before they answer. Behind
 //	          a middleware they use the request's settle, and otherwise that of the order's own admission.
+//	also      A list of meetings with other limiters, which go into the option also of the order's own meeting.
+//	by_lease  Whether settle, which is then a map, goes to the settle of the admission's lease instead.
 //	late      Whether the handler settles the admission of the limiter's previous request instead.
 //	handler   What the route does once the request is admitted.
 //	gate      The host:port through which the test controls the handler.
@@ -40,6 +43,11 @@
 //	stream    It connects to the gate, and answers 200 with a streamed body. Each line from the gate is sent as a piece
 //	          immediately, with its line feed. At the line "fail" it throws an error instead, which cuts the body off.
 //	          The body ends when the gate closes.
+//	linger    It connects to the gate, and answers 200 with a body that has the line "more" every 20 ms, until the caller
+//	          hangs up. Work that the framework neither sees nor cancels reads until the gate closes, and then settles.
+//	overdue   It connects to the gate. An outer layer then answers 504, as the framework's timeout would, and drops the
+//	          route's response. The route goes on as hold does, unless that timeout cancels it. Only the frameworks with
+//	          testsAccounts need this handler.
 //
 // A handler that the framework cancels must close its connection to the gate.
 package webroutes
@@ -49,6 +57,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -70,6 +79,9 @@ type framework struct {
 	noticesLeaving bool
 	// hasMiddleware says that /limited uses a middleware, which charges a request once for each user.
 	hasMiddleware bool
+	// testsAccounts says that accountScenarios run too. What a request pays does not depend on the framework, so that is
+	// true for one framework of each library, and for those that use respond.
+	testsAccounts bool
 }
 
 // mayCancelHandlers reports whether a handler may be cancelled when its caller hangs up.
@@ -81,15 +93,15 @@ const (
 )
 
 var frameworks = []framework{
-	{name: "Go", command: goApplication + "net/http ADDRESS", noticesLeaving: true, hasMiddleware: true},
+	{name: "Go", command: goApplication + "net/http ADDRESS", noticesLeaving: true, hasMiddleware: true, testsAccounts: true},
 	{name: "Echo", command: goApplication + "echo ADDRESS", noticesLeaving: true, hasMiddleware: true},
-	{name: "FastAPI", command: uvicorn + "fastapi_app:app", noticesLeaving: true},
+	{name: "FastAPI", command: uvicorn + "fastapi_app:app", noticesLeaving: true, testsAccounts: true},
 	{name: "Flask", command: gunicorn + "flask_app:app"},
 	{name: "Django with WSGI", command: gunicorn + "django_app:wsgi"},
 	{name: "Django with ASGI", command: uvicorn + "--lifespan off django_app:asgi", noticesLeaving: true},
-	{name: "Express", command: "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true},
+	{name: "Express", command: "node testdata/express_app.mjs PORT", noticesLeaving: true, hasMiddleware: true, testsAccounts: true},
 	{name: "Fastify", command: "node testdata/fastify_app.mjs PORT", noticesLeaving: true},
-	{name: "Hono", command: "node testdata/hono_app.mjs PORT", noticesLeaving: true},
+	{name: "Hono", command: "node testdata/hono_app.mjs PORT", noticesLeaving: true, testsAccounts: true},
 }
 
 // Next.js is too large for CI, so only a step of `make release-check` builds its application.
@@ -109,7 +121,7 @@ func TestALimiterGuardsARoute(t *testing.T) {
 	tested := frameworks
 	if *nextJS != "" {
 		command := fmt.Sprintf("node %s/node_modules/.bin/next start %[1]s --hostname 127.0.0.1 --port PORT", *nextJS)
-		tested = append(tested, framework{name: "Next.js", command: command, noticesLeaving: true})
+		tested = append(tested, framework{name: "Next.js", command: command, noticesLeaving: true, testsAccounts: true})
 	}
 	for _, f := range tested {
 		t.Run(f.name, func(t *testing.T) {
@@ -121,7 +133,11 @@ func TestALimiterGuardsARoute(t *testing.T) {
 
 func (f framework) runScenarios(t *testing.T) {
 	apps := f.start(t)
-	for _, s := range scenarios {
+	list := scenarios
+	if f.testsAccounts {
+		list = slices.Concat(scenarios, accountScenarios)
+	}
+	for _, s := range list {
 		t.Run(s.name, func(t *testing.T) {
 			if !s.runsAlone {
 				t.Parallel()

@@ -13,6 +13,7 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"slices"
@@ -75,7 +76,17 @@ func readOrder(r *http.Request) (o order) {
 }
 
 // own returns the order's own meeting.
-func (o order) own() meeting { return meeting{User: o.User, Call: o.Call} }
+func (o order) own() meeting { return meeting{User: o.User, Call: o.Call, also: o.Also} }
+
+// callOf returns the options for one of the order's meetings.
+func (o order) callOf(m meeting) limiter.Call {
+	call := m.Call.goCall()
+	call.Also = map[*limiter.Limiter]string{}
+	for _, other := range m.also {
+		call.Also[o.limiterOf(other)] = idOf(other.User)
+	}
+	return call
+}
 
 // limiterOf makes the limiter of one of the order's meetings.
 func (o order) limiterOf(m meeting) *limiter.Limiter {
@@ -179,15 +190,26 @@ func limitWithHandlers(w http.ResponseWriter, r *http.Request, o order) {
 		must(o, runHandler(w, r, o))
 	})
 	for _, m := range slices.Backward(o.byMiddleware()) {
-		handler = o.limiterOf(m).Handler(func(*http.Request) string { return idOf(m.User) }, handler, m.Call.goCall())
+		handler = o.limiterOf(m).Handler(func(*http.Request) string { return idOf(m.User) }, handler, o.callOf(m))
+	}
+	if o.Handler == "overdue" {
+		// TimeoutHandler would answer 503, and at a time that the test cannot choose.
+		begun := make(chan struct{})
+		go handler.ServeHTTP(httptest.NewRecorder(), r.WithContext(context.WithValue(r.Context(), begunKey{}, begun)))
+		<-begun
+		w.WriteHeader(http.StatusGatewayTimeout)
+		return
 	}
 	handler.ServeHTTP(w, r)
 }
 
+// begunKey is the key of a channel in the context, which the handler overdue closes once it has begun.
+type begunKey struct{}
+
 func limitWithEcho(w http.ResponseWriter, r *http.Request, o order) {
 	e := echo.New()
 	for _, m := range o.byMiddleware() {
-		e.Use(echolimiter.Middleware(o.limiterOf(m), func(echo.Context) string { return idOf(m.User) }, m.Call.goCall()))
+		e.Use(echolimiter.Middleware(o.limiterOf(m), func(echo.Context) string { return idOf(m.User) }, o.callOf(m)))
 	}
 	e.POST("/limited", func(c echo.Context) error { return runHandler(c.Response(), c.Request(), o) })
 	e.ServeHTTP(w, r)
@@ -197,7 +219,7 @@ func runHandler(w http.ResponseWriter, r *http.Request, o order) error {
 	admission := limiter.FromContext(r.Context())
 	if o.Explicit {
 		for i, m := range append([]meeting{o.own()}, o.Later...) {
-			a, ok := o.limiterOf(m).Admit(w, r, idOf(m.User), m.Call.goCall())
+			a, ok := o.limiterOf(m).Admit(w, r, idOf(m.User), o.callOf(m))
 			if !ok {
 				return nil
 			}
@@ -215,12 +237,22 @@ func runHandler(w http.ResponseWriter, r *http.Request, o order) error {
 	case "stream":
 		streamFrom(must(net.Dial("tcp", o.Gate)), w, r)
 		return nil
-	case "hold":
+	case "hold", "linger", "overdue":
 		gate := must(net.Dial("tcp", o.Gate))
+		if begun, ok := r.Context().Value(begunKey{}).(chan struct{}); ok {
+			close(begun)
+		}
+		for o.Handler == "linger" && r.Context().Err() == nil { // In Go, the work must end before its handler.
+			fmt.Fprintln(w, "more")
+			_ = http.NewResponseController(w).Flush()
+			time.Sleep(20 * time.Millisecond)
+		}
 		_, _ = io.Copy(io.Discard, gate)
 		_ = gate.Close()
 	}
-	if o.Late {
+	if o.ByLease {
+		must(o, admission.Lease().Settle(options{Cost: o.Settle}.goCall().Costs))
+	} else if o.Late {
 		if settle(previous.(*limiter.Admission), o.Settle) == nil {
 			return errors.New("a settle after the release has returned no error")
 		}

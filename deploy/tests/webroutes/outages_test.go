@@ -5,19 +5,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/permitd/permitd/deploy/internal/launch"
-	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
 func surviveAKilledLeader(s *site) {
-	redis := redistest.Start(s)
-	leader, follower := launch.NewServer(s), launch.NewServer(s)
-	for _, server := range []*launch.Server{leader, follower} { // The first one leads.
-		server.Start(permitdProgram, "serve", "--redis", redis.Addr, "--advertise", server.Addr)
-		server.AwaitReady()
-	}
-	s.useServers(leader.URL, follower.URL)
+	leader := s.useCluster()
 	s.options = options{Concurrency: 1, Rate: "100/h"}
 	download, gate := s.stream(0, "anna")
 	s.get(1, "ben").want(http.StatusOK)

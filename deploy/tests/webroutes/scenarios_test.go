@@ -12,13 +12,15 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
-// scenarios run against each framework.
-var scenarios = []struct {
+type scenario struct {
 	name string
 	run  func(*site)
 	// runsAlone is for a scenario that would disturb the others in the shared processes.
 	runsAlone bool
-}{
+}
+
+// scenarios run against each framework.
+var scenarios = []scenario{
 	{name: "two processes share a user's rate", run: shareARate},
 	{name: "a list of rates applies whole", run: enforceAList},
 	{name: "each user has a name", run: nameEachUser},
@@ -26,6 +28,27 @@ var scenarios = []struct {
 	{name: "a policy chooses its status", run: passOnADenial},
 	{name: "an unavailable policy is no outage", run: refuseWhileAPolicyFails},
 	{name: "a trial sends no headers", run: hideATrial},
+	{name: "a stream holds its permit", run: holdDuringAStream},
+	{name: "a caller leaves while it waits", run: leaveWhileWaiting},
+	{name: "a caller leaves while its handler runs", run: leaveDuringTheHandler},
+	{name: "a caller leaves while it reads", run: leaveWhileReading},
+	{name: "a hang-up frees the permit of an estimate", run: settleAfterAHangUp},
+	{name: "an exception releases the permit", run: releaseAfterExceptions},
+	{name: "a lost lease cuts the response off", run: cutOffAfterALoss},
+	{name: "an abusive user leaves room for others", run: serveBesideAnAbuser},
+	{name: "a new concurrency applies to known users", run: changeTheConcurrency},
+	{name: "a limit that does not hold is logged", run: warnOfLiftedLimits},
+	{name: "a full server refuses new users", run: refuseNewUsers},
+	{name: "a killed leader costs no request", run: surviveAKilledLeader},
+	{name: "a refused connection is retried", run: retryARefusedConnection},
+	{name: "an outage gives 503", run: refuseInAnOutage},
+	{name: "an outage passes with fail_open", run: failOpenInAnOutage},
+	{name: "a frozen server is an outage", run: giveUpOnAFrozenServer},
+	{name: "a busy process is no outage", run: keepTheLimitWhileBusy, runsAlone: true},
+}
+
+// accountScenarios run against the frameworks with testsAccounts.
+var accountScenarios = []scenario{
 	{name: "balances charges nothing", run: readBalances},
 	{name: "reset gives the rate back", run: resetAUser},
 	{name: "reset fills an operator's rate", run: resetUnderATemplate},
@@ -41,8 +64,8 @@ var scenarios = []struct {
 	{name: "a middleware charges a request once", run: payOnceOrTwice},
 	{name: "a further admit is checked and settled", run: settleAFurtherAdmit},
 	{name: "a further meeting pays the cost that each budget counts", run: payWhatBudgetsCount},
-	{name: "a further admit keeps a policy's cost", run: keepAPolicysCost},
-	{name: "a further rate is charged or refused", run: chargeOrRefuseAFurtherRate},
+	{name: "a policy prices each admit", run: priceEachAdmit},
+	{name: "a further rate applies", run: applyAFurtherRate},
 	{name: "a settle corrects what paid its estimate, and nothing else", run: settleEachForm},
 	{name: "a settle that would miss its estimate fails", run: refuseAMissedSettle},
 	{name: "a budget of tokens checks the whole estimate", run: checkTokensAtAdmission},
@@ -53,22 +76,15 @@ var scenarios = []struct {
 	{name: "a settle outlasts a timeout, a hang-up and an outage", run: settleTokensAfterTrouble},
 	{name: "no user becomes a label", run: hideUsersFromMetrics},
 	{name: "an outage reaches balances, reset and settle", run: answerCallsInAnOutage},
-	{name: "a stream holds its permit", run: holdDuringAStream},
-	{name: "a caller leaves while it waits", run: leaveWhileWaiting},
-	{name: "a caller leaves while its handler runs", run: leaveDuringTheHandler},
-	{name: "a caller leaves while it reads", run: leaveWhileReading},
-	{name: "an exception releases the permit", run: releaseAfterExceptions},
-	{name: "a lost lease cuts the response off", run: cutOffAfterALoss},
-	{name: "an abusive user leaves room for others", run: serveBesideAnAbuser},
-	{name: "a new concurrency applies to known users", run: changeTheConcurrency},
-	{name: "a limit that does not hold is logged", run: warnOfLiftedLimits},
-	{name: "a full server refuses new users", run: refuseNewUsers},
-	{name: "a killed leader costs no request", run: surviveAKilledLeader},
-	{name: "a refused connection is retried", run: retryARefusedConnection},
-	{name: "an outage gives 503", run: refuseInAnOutage},
-	{name: "an outage passes with fail_open", run: failOpenInAnOutage},
-	{name: "a frozen server is an outage", run: giveUpOnAFrozenServer},
-	{name: "a busy process is no outage", run: keepTheLimitWhileBusy, runsAlone: true},
+	{name: "admits behind a permit share one balance", run: checkParallelAdmits},
+	{name: "a fixed cost leaves the settle to the estimate", run: passOverAFixedCost},
+	{name: "the lease of a later admission settles that admission", run: settleALaterLease},
+	{name: "a timeout frees the permit of an estimate", run: settleAfterATimeout},
+	{name: "a settle after a hang-up outlasts a failover", run: settleAcrossAFailover},
+	{name: "a lost lease is still settled", run: settleALostLease},
+	{name: "several limiters are paid all or none", run: payAllOrNone},
+	{name: "a failure of one limiter refunds the others", run: refundAfterFailures},
+	{name: "each of several limiters has its permit", run: holdEachPermit},
 }
 
 const (
@@ -348,7 +364,7 @@ func warnOfLiftedLimits(s *site) {
 	s.putTemplate(client.Definition{Limit: 3})
 	s.options = options{}
 	s.get(0, "carl").want(http.StatusOK)
-	s.awaitWarning(0, "limits nothing")
+	s.awaitWarning(0, "limits no rate")
 }
 
 func refuseNewUsers(s *site) {

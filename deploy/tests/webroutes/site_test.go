@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/permitd/permitd/deploy/internal/launch"
+	"github.com/permitd/permitd/engine/redisnode/redistest"
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
 )
@@ -36,6 +37,8 @@ type order struct {
 
 	Earlier  []meeting `json:"earlier,omitempty"`
 	Later    []meeting `json:"later,omitempty"`
+	Also     []meeting `json:"also,omitempty"`
+	ByLease  bool      `json:"by_lease,omitempty"`
 	Explicit bool      `json:"explicit,omitempty"`
 	Settle   any       `json:"settle,omitempty"` // This is a number or a map.
 	Late     bool      `json:"late,omitempty"`
@@ -48,6 +51,8 @@ type meeting struct {
 	Limiter string  `json:"limiter,omitempty"`
 	Options options `json:"options,omitzero"`
 	Settle  any     `json:"settle,omitempty"`
+
+	also []meeting // Go's application notes the order's Also here.
 }
 
 type options struct {
@@ -90,6 +95,18 @@ func newSite(t *testing.T, f framework, apps [2]application) *site {
 func (s *site) startServer(flags ...string) {
 	s.server.Start(permitdProgram, append([]string{"serve", "--data", ":memory:"}, flags...)...)
 	s.server.AwaitReady()
+}
+
+// useCluster gives the site two servers on one Redis, and returns the one that leads.
+func (s *site) useCluster() (leader *launch.Server) {
+	redis := redistest.Start(s)
+	leader, follower := launch.NewServer(s), launch.NewServer(s)
+	for _, server := range []*launch.Server{leader, follower} { // The first one leads.
+		server.Start(permitdProgram, "serve", "--redis", redis.Addr, "--advertise", server.Addr)
+		server.AwaitReady()
+	}
+	s.useServers(leader.URL, follower.URL)
+	return leader
 }
 
 // useServers makes the limiter and the operator use these servers, which must have been started.
@@ -224,7 +241,7 @@ func post(ctx context.Context, t *testing.T, url string, o order) *call {
 			return
 		}
 		c.body = bufio.NewReader(c.response.Body)
-		if o.Handler != "stream" { // gunicorn serves nobody while it waits for a caller to close its connection.
+		if o.Handler != "stream" && o.Handler != "linger" { // gunicorn serves nobody while it waits for a caller to close its connection.
 			var whole []byte
 			whole, c.err = io.ReadAll(c.body)
 			c.body.Reset(bytes.NewReader(whole))
