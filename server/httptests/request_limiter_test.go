@@ -2,6 +2,7 @@ package httptests
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
@@ -85,6 +86,13 @@ func TestOperatorsSeeALeaseOfWeightZero(t *testing.T) {
 	assert.Contains(t, s.ExpectStatus(200, "GET", db+"/leases", ""), `"holder":"within"`, `"weight":0,"slots":[]`)
 	assert.Contains(t, s.ExpectStatus(423, "POST", db+"/acquire", "wait=0"), `"holder":"next"`)
 	assert.Equal(t, "the permits in use", s.Status("db").InUse, 1)
+	w.Send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
+	w.Expect("waiting")
+	if why := s.ExpectStatus(200, "GET", db+"/why", ""); !strings.Contains(why, "next") || strings.Contains(why, "within") {
+		t.Errorf("got the explanation %s, want it to name only the holder of the permit", why)
+	}
+	w.Send(`{"type":"cancel","ref":"c","of":"waiter"}`)
+	w.Expect("cancelled")
 
 	release(within)
 	release(next)
