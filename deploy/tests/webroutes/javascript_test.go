@@ -11,7 +11,7 @@ import (
 func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
 	t.Parallel()
 	testenv.Need(t, "node")
-	for _, file := range []string{"limiter.test.mjs", "exchange.test.mjs", "respond.test.mjs"} {
+	for _, file := range []string{"limiter.test.mjs", "admission.test.mjs", "exchange.test.mjs", "respond.test.mjs"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			server := launch.NewServer(t)

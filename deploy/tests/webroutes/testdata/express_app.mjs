@@ -1,5 +1,5 @@
 import {pipeline} from "node:stream/promises"
-import {admitEach, bodyOf, closeClient, limiterOf, meetingsOf, remainingOf, reset} from "./orders.mjs"
+import {admitEach, bodyOf, callOf, closeClient, limiterOf, meetingsOf, remainingOf, reset} from "./orders.mjs"
 import {requireTool} from "./tools.mjs"
 
 const express = requireTool("express")
@@ -10,13 +10,14 @@ function limit(req, res, next) {
   const order = req.body
   const meetings = order.explicit ? order.earlier ?? [] : meetingsOf(order)
   if (meetings.length === 0) return next()
-  const middlewares = meetings.map(meeting => limiterOf(order, meeting).middleware(() => meeting.user, meeting.call))
-  express.Router().use(middlewares)(req, res, next)
+  const middlewareOf = meeting => limiterOf(order, meeting).middleware(() => meeting.user, callOf(order, meeting))
+  express.Router().use(meetings.map(middlewareOf))(req, res, next)
 }
 
 app.post("/limited", limit, async ({body: order, permitd}, res) => {
   const admission = order.explicit ? await admitEach(order, [order, ...order.later ?? []], res) : permitd
-  const body = await bodyOf(order, admission)
+  const body = await bodyOf(order, admission, () => res.sendStatus(504))
+  if (res.headersSent) return
   if (typeof body === "string") res.send(body)
   else await pipeline(body, res)
 })

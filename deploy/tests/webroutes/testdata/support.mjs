@@ -7,11 +7,13 @@ import {Permitd} from "../../../../web/static/permitd.js"
 import {requireTool} from "./tools.mjs"
 
 export const express = requireTool("express")
+export const {Hono} = requireTool("hono")
 export const fastify = requireTool("fastify")
 
 // A slow machine must not look like an outage.
 export const patience = 60_000
 export const hourly = {rate: "1/h", unavailableAfter: patience}
+export const thousand = {rate: "1000/365d", unavailableAfter: patience}
 export const oneAtATime = {concurrency: 1, wait: patience, unavailableAfter: patience}
 
 export function newClient(t, options) {
@@ -49,6 +51,9 @@ export async function callAPI(method, path, body) {
   assert.ok(response.ok, `${method} ${path}: got the status ${response.status}, want a success`)
   return response.json()
 }
+
+/** Returns how many requests a user has left. The server has then read all that the limiter's client has sent. */
+export const remainingOf = async (limiter, user = "anna") => (await limiter.balances(user)).requests.remaining
 
 /** Waits until so many permits are in use, but less long than the limiter waits for a handler that never responds. */
 export async function awaitInUse(semaphore, want) {
