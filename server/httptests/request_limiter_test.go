@@ -88,7 +88,7 @@ func TestOperatorsSeeALeaseOfWeightZero(t *testing.T) {
 	assert.Equal(t, "the permits in use", s.Status("db").InUse, 1)
 	w.Send(`{"type":"acquire","ref":"waiter","semaphore":"db","wait":"1h"}`)
 	w.Expect("waiting")
-	if why := s.ExpectStatus(200, "GET", db+"/why", ""); !strings.Contains(why, "next") || strings.Contains(why, "within") {
+	if why := s.ExpectStatus(200, "GET", "/v1/why?q=db", ""); !strings.Contains(why, "next") || strings.Contains(why, "within") {
 		t.Errorf("got the explanation %s, want it to name only the holder of the permit", why)
 	}
 	w.Send(`{"type":"cancel","ref":"c","of":"waiter"}`)
