@@ -15,7 +15,7 @@ core="redis-server:redis-server"
 [ "$(uname)" != Linux ] || core="$core setpriv:util-linux"
 case $purpose in
 core) programs=$core ;;
-all) programs="$core git:git cc:build-essential nginx:nginx-light chromium:chromium firefox-esr:firefox-esr curl:curl jq:jq openssl:openssl ps:procps haproxy:haproxy promtool:prometheus systemd-analyze:systemd clang:clang wasm-ld:lld" ;;
+all) programs="$core git:git cc:build-essential nginx:nginx-light chromium:chromium firefox-esr:firefox-esr curl:curl jq:jq openssl:openssl ssh-agent:openssh-client ps:procps haproxy:haproxy promtool:prometheus systemd-analyze:systemd clang:clang wasm-ld:lld" ;;
 lint) programs="git:git cc:build-essential shellcheck:shellcheck luacheck:lua-check cppcheck:cppcheck" ;;
 *) echo "usage: $0 [core|all|lint]" >&2; exit 2 ;;
 esac

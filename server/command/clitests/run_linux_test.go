@@ -291,34 +291,19 @@ func TestAJobEndsWithItsLeaseWhileRunIsSuspended(t *testing.T) {
 func TestWhatASuccessfulCommandLeavesMayFinishUnderItsPermit(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
-	j := newTestJob(t, url, "--stop-grace", "3m", "-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
-	j.start(false)
-	shell := j.awaitFile("shell.pid")
-	awaitGone(t, shell)
-	if isFree(t, url, t.Name()) {
-		t.Error("the permit is free while the worker runs")
-	}
-	j.writeFile("finish", "")
-	status := awaitEnd(t, j.Cmd)
-	if status != 0 {
-		t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
-	}
-	j.awaitFile("left.finished")
-}
-
-func TestADaemonOfASuccessfulCommandLivesOn(t *testing.T) {
-	t.Parallel()
-	url := serve(t, "--data", inMemory)
 	for _, onTerminal := range []bool{false, true} {
-		j := newTestJob(t, url, "-c", "setsid -f sh worker a; until [ -s a.pid ]; do sleep 0.05; done")
+		j := newTestJob(t, url, "--stop-grace", "3m",
+			"-c", "echo $$ > shell.pid; echo > left.signalled; sh worker left &")
 		j.start(onTerminal)
-		status := awaitEnd(t, j.Cmd)
-		if status != 0 || !isFree(t, url, t.Name()) {
-			t.Errorf("run ended with %v, want exit status 0 and the semaphore free", j.ProcessState)
+		awaitGone(t, j.awaitFile("shell.pid"))
+		if isFree(t, url, t.Name()) {
+			t.Error("the permit is free while the worker runs")
 		}
-		j.writeFile("a.signalled", "")
 		j.writeFile("finish", "")
-		j.awaitFile("a.finished")
+		if awaitEnd(t, j.Cmd) != 0 {
+			t.Fatalf("run ended with %v, want exit status 0", j.ProcessState)
+		}
+		j.awaitFile("left.finished")
 	}
 }
 

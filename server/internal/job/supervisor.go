@@ -8,6 +8,7 @@ import (
 	"encoding/gob"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"os/signal"
@@ -18,13 +19,17 @@ import (
 
 // The supervisor is a second copy of this program, between permitd run and the command. It adopts the job's orphans, so
 // that they can be found, and it ends the job when run cannot: after kill -9, or while run is suspended. Over a socket
-// it reads a Spec and then deadlines, and writes Events.
+// it reads a Spec and then orders, and writes Events.
 //
 // Its name does not contain "permitd", so that whoever kills run by name leaves it to clean up.
 const supervisorName = "job-supervisor"
 
-// pollEvery is how often the supervisor looks for what is left of a job that it ends.
-const pollEvery = 100 * time.Millisecond
+const (
+	// pollEvery is how often the supervisor looks for what is left of a job that it ends.
+	pollEvery = 100 * time.Millisecond
+	// never is a wait that does not end.
+	never time.Duration = math.MaxInt64 / 2
+)
 
 // init turns this process into the supervisor if it was started under supervisorName. Doing so here, and not in main,
 // works in every program that calls Start. It also starts the command from the main thread, as Pdeathsig needs.
@@ -32,6 +37,7 @@ func init() {
 	if len(os.Args) == 2 && os.Args[0] == supervisorName {
 		if fd, err := strconv.Atoi(os.Args[1]); err == nil {
 			syscall.CloseOnExec(fd)
+			_ = syscall.SetNonblock(fd, true) // Only then can a read have a deadline.
 			superviseJob(os.NewFile(uintptr(fd), "run"))
 			os.Exit(0)
 		}
@@ -63,12 +69,23 @@ type Spec struct {
 	KeepDaemons bool
 }
 
-// tree returns the processes of a job that was started in this session.
-func (spec Spec) tree(supervisor, command, session int) processTree {
+// tree returns the processes of a job whose run is in this session and process group.
+func (spec Spec) tree(supervisor, command, session, group int) processTree {
+	if spec.OwnGroup {
+		group = command
+	}
 	return processTree{
 		supervisor: supervisor, command: command, ownGroup: spec.OwnGroup,
-		keepDaemons: spec.KeepDaemons, session: session,
+		keepDaemons: spec.KeepDaemons, session: session, group: group,
 	}
+}
+
+// order tells the supervisor what to do if run dies or falls silent. Each order replaces the previous one.
+type order struct {
+	// Deadline is like Spec.Deadline.
+	Deadline time.Duration
+	// Succeeded is Job.Succeeded. The supervisor then ends the job only if that has a sharer.
+	Succeeded bool
 }
 
 // Event is one thing that the supervisor reports. The first has PID or Error.
@@ -82,7 +99,7 @@ type Event struct {
 	// Exited says that the command has ended with Status.
 	Exited bool
 	Status syscall.WaitStatus
-	// Empty says that no child is left. This is the last event.
+	// Empty says that no child is left. run reads no further event.
 	Empty bool
 }
 
@@ -105,7 +122,7 @@ func superviseJob(conn *os.File) {
 	}
 	signals := make(chan os.Signal, 16)
 	NotifyForwarded(signals)
-	session := ownSession() // spec.start may move this process to a new session.
+	session, group := ownSession(), syscall.Getpgrp() // spec.start moves this process out of the group.
 	pid, err := spec.start()
 	if err != nil {
 		report(Event{Error: fmt.Sprintf("%s: %v", spec.Args[0], err)})
@@ -117,85 +134,61 @@ func superviseJob(conn *os.File) {
 			report(Event{Signal: s.(syscall.Signal)})
 		}
 	}()
-	exited := make(chan struct{})
-	empty := make(chan struct{})
+	exits := make(chan Event, 2) // reapChildren reports two events, so it never waits for this channel.
 	go func() {
-		reapChildren(pid, exited, report)
-		close(empty)
+		defer close(exits)
+		reapChildren(pid, func(e Event) {
+			report(e) // This process may end once it has seen the event, so the report comes first.
+			exits <- e
+		})
 	}()
 
-	tree := spec.tree(os.Getpid(), pid, session)
-	killAt := spec.awaitFailure(decoder)
-	report(Event{Expired: true})
+	killAt, succeeded := spec.awaitFailure(conn, decoder)
+	leaveRunning := succeeded && openRoster(spec.Roster).markClosed()
 	_ = os.Remove(spec.TempFile)
 	_ = os.Remove(spec.Roster)
-	if spec.CommandFirst && time.Now().Before(killAt) {
-		stopCommand(&tree, exited, killAt)
+	if !leaveRunning {
+		report(Event{Expired: true})
+		j := &Job{
+			tree: spec.tree(os.Getpid(), pid, session, group), commandFirst: spec.CommandFirst, events: exits,
+			killAt: killAt, encoder: gob.NewEncoder(io.Discard), stderr: io.Discard, denied: map[int]bool{},
+		}
+		j.stopWithoutRun()
 	}
-	if time.Now().Before(killAt) {
-		tree.signal(syscall.SIGTERM, false /* fromKeyboard */)
-	}
-	awaitEnd(&tree, exited, empty, killAt)
 }
 
-// awaitEnd waits until the job is over, and kills it from killAt on. exited is closed when the command has ended, and
-// empty when this process has no child left.
-func awaitEnd(tree *processTree, exited, empty <-chan struct{}, killAt time.Time) {
-	for empty != nil || len(tree.members()) > 0 {
-		if exited == nil && tree.onlyDaemonsLeft() {
-			return
-		}
-		pause := min(pollEvery, time.Until(killAt))
-		if pause <= 0 {
-			tree.signal(syscall.SIGKILL, false /* fromKeyboard */)
-			pause = pollEvery
-		}
+// stopWithoutRun stops the job as run would, and waits until it is over. The caller must set j.killAt.
+func (j *Job) stopWithoutRun() {
+	for len(j.events) > 0 { // If the command has ended, its pid may be in use again.
+		j.Handle(<-j.events, true)
+	}
+	if j.Overdue() {
+		j.Stop(syscall.SIGKILL)
+	} else {
+		j.Stop(syscall.SIGTERM)
+	}
+	overdue := time.After(time.Until(j.killAt))
+	for !j.Advance(never) {
 		select {
-		case <-exited:
-			exited = nil
-		case <-empty:
-			empty = nil
-		case <-time.After(pause):
+		case e, ok := <-j.events:
+			j.Handle(e, ok)
+		case <-overdue:
+		case <-time.After(pollEvery):
 		}
 	}
 }
 
-// stopCommand sends SIGTERM to the command alone, and waits until it has exited, but not beyond killAt.
-func stopCommand(tree *processTree, exited <-chan struct{}, killAt time.Time) {
-	select {
-	case <-exited:
-		return // Its pid may be in use again.
-	default:
-		tree.signalCommand(syscall.SIGTERM)
-	}
-	select {
-	case <-exited:
-	case <-time.After(time.Until(killAt)):
-	}
-}
-
-// awaitFailure waits until run has died or has missed its deadline, and returns the time at which to kill the job. If
-// all goes well it does not return, because run kills the supervisor.
-func (spec Spec) awaitFailure(decoder *gob.Decoder) (killAt time.Time) {
-	deadlines := make(chan time.Duration)
-	go func() {
-		defer close(deadlines)
-		for d := time.Duration(0); decoder.Decode(&d) == nil; {
-			deadlines <- d
+// awaitFailure waits until run has died or has missed its deadline. It returns the time at which to kill the job, and
+// the last order's Succeeded. If all goes well it does not return, because run kills the supervisor.
+func (spec Spec) awaitFailure(conn *os.File, decoder *gob.Decoder) (killAt time.Time, succeeded bool) {
+	for last := (order{Deadline: spec.Deadline}); ; {
+		deadline := time.Now().Add(cmp.Or(last.Deadline, never))
+		_ = conn.SetReadDeadline(deadline)
+		var next order
+		if decoder.Decode(&next) != nil {
+			return time.Now().Add(min(spec.Grace, time.Until(deadline))), last.Succeeded
 		}
-	}()
-	const never = math.MaxInt64 / 2
-	deadline := time.Now().Add(cmp.Or(spec.Deadline, never))
-	for {
-		select {
-		case d, alive := <-deadlines:
-			if !alive {
-				return time.Now().Add(min(spec.Grace, time.Until(deadline)))
-			}
-			deadline = time.Now().Add(d)
-		case <-time.After(time.Until(deadline)):
-			return deadline
-		}
+		last = next
 	}
 }
 
@@ -244,15 +237,16 @@ func isScript(path string) bool {
 	return bytes.IndexByte(line, 0) < 0
 }
 
-// reapChildren waits for the command and for all adopted orphans. It closes exited when the command has ended.
-func reapChildren(command int, exited chan<- struct{}, report func(Event)) {
+// reapChildren waits for the command and for all adopted orphans.
+func reapChildren(command int, report func(Event)) {
 	for {
 		var status syscall.WaitStatus
 		switch pid, err := syscall.Wait4(-1, &status, 0, nil); {
 		case pid == command:
-			report(Event{Exited: true, Status: status})
-			close(exited) // This process may end now, so the report comes first.
-			command = 0   // the pid may be used again
+			// Most commands leave no process. If run learns that at once, it need not list the system's processes.
+			_, err = syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+			report(Event{Exited: true, Status: status, Empty: errors.Is(err, syscall.ECHILD)})
+			command = 0 // the pid may be used again
 		case errors.Is(err, syscall.ECHILD):
 			report(Event{Empty: true})
 			return

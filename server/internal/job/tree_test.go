@@ -15,7 +15,7 @@ import (
 func TestOnlyAProcessThatIsKnownToBeInAnotherSessionIsKept(t *testing.T) {
 	t.Parallel()
 	const supervisorPID, commandPID, callersSession = 10, 11, 5
-	tree := Spec{KeepDaemons: true}.tree(supervisorPID, commandPID, callersSession)
+	tree := Spec{KeepDaemons: true}.tree(supervisorPID, commandPID, callersSession, callersSession)
 	var got []string
 	for _, p := range tree.filter([]processInfo{
 		{name: "command", pid: 11, parent: 10, session: 11, started: "1"},

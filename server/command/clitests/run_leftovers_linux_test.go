@@ -1,0 +1,344 @@
+package clitests
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/testio"
+)
+
+// After a success, a script's processes fare as they would without permitd run. After a failure or a stop, none is
+// left. run_linux_test.go explains testJob.
+
+// scriptTools are the programs of the scripts below. Those that take long end once the test has written "finish".
+// dump and helper wait in their own process, because a child that is being forked can miss a signal.
+var scriptTools = map[string]string{
+	"await":  `until [ -s "$1" ] || [ ! -e worker ]; do sleep 0.05; done`,
+	"app":    `./await finish; echo a late line; echo done >result`,
+	"dump":   `seq 500; set finish; . ./await; seq 500`,
+	"upload": `echo uploading >&2; cat >part && mv part result`,
+	"helper": `trap 'echo helper stopped; exit' TERM; echo >helping; set finish; . ./await`,
+}
+
+const (
+	// logThroughTee does what `exec > >(tee result)` does in bash.
+	logThroughTee = "mkfifo pipe; tee result <pipe & exec >pipe; echo working; ./await result\n"
+	mockServer    = `python3 - <<END &
+import socket
+server = socket.create_server(("127.0.0.1", 0))
+print(server.getsockname()[1], file=open("port", "w"), flush=True)
+while True: server.accept()[0].sendall(b"pong")
+END
+echo $! >left.pid; ./await port`
+	askMockServer = `python3 -c "import socket
+print(socket.create_connection(('127.0.0.1', $(cat port))).recv(4).decode())"`
+	sshAgent    = `eval "$(ssh-agent -a agent)"; echo $SSH_AGENT_PID >agent.pid`
+	askSSHAgent = `SSH_AUTH_SOCK=agent ssh-add -l >/dev/null 2>&1; [ $? = 1 ] && echo answers || echo gone`
+	askUpload   = `[ -e result ] && echo published || echo nothing`
+	nestedRun   = `$P run $NAME --limit 1 --reentrant `
+	asPID1      = "unshare --pid --fork --mount-proc"
+)
+
+type scriptCase struct {
+	name, script string
+	needs        []string
+	// launcher is a command that starts run.
+	launcher string
+	// grace is --stop-grace. Default: longer than a test waits, so run must end without using it up.
+	grace string
+	// stopAt is a text. Once it is in the output, run gets SIGTERM. Without it, run gets --quiet.
+	stopAt string
+	code   int
+	// says is a part of what run prints. LEFT stands for the pid in left.pid. Default: run is silent.
+	says string
+	// probe is a command that must come to print want after the script has ended. Default: cat result.
+	probe, want string
+}
+
+var scriptCases = []scriptCase{
+	// These succeed, and must have the same result without run.
+	{
+		name: "a watchdog", script: `(./await finish; echo barked >result) & echo $! >left.pid`,
+		grace: "100ms", says: "(LEFT)", want: "barked",
+	},
+	{name: "a watchdog that is ended", script: `sleep 1000 & kill -KILL $!; echo done >result`, want: "done"},
+	{
+		name: "a mock server", script: mockServer, needs: []string{"python3"},
+		grace: "100ms", says: "(LEFT)", probe: askMockServer, want: "pong",
+	},
+	{name: "tee with a trap", script: logThroughTee + `trap 'echo cleaned up' EXIT`, want: "working\ncleaned up"},
+	{
+		name: "tee that outlasts run", script: logThroughTee + `./dump | tail -n 1 & echo $! >left.pid`,
+		grace: "100ms", says: "(LEFT)", want: "working\n500",
+	},
+	{
+		name: "tee into gzip", script: `bash -c 'seq 1000 | tee >(sleep 0.2; gzip >dump.gz) >/dev/null'`,
+		needs: []string{"bash", "gzip"}, probe: "gzip -dc dump.gz | wc -l", want: "1000",
+	},
+	{
+		name: "a dump into gzip", script: `./dump | gzip >dump.gz & echo $! >left.pid`, needs: []string{"gzip"},
+		grace: "100ms", says: "(LEFT)", probe: "gzip -dc dump.gz | wc -l", want: "1000",
+	},
+	{
+		name: "an upload", script: `./dump | timeout 200 ./upload & echo $! >left.pid`,
+		grace: "100ms", says: "(LEFT)", probe: "wc -l <result", want: "1000",
+	},
+	{
+		name: "nohup", script: `nohup ./app & echo $! >left.pid`,
+		grace: "100ms", says: "left running without the permits: ", want: "done",
+	},
+	{name: "setsid", script: `setsid ./app >log 2>&1 &`, want: "done"},
+	{name: "ssh-agent", script: sshAgent, needs: []string{"ssh-agent"}, probe: askSSHAgent, want: "answers"},
+	{
+		name:   "a nested run outlasts the grace",
+		script: nestedRun + `-q -c 'echo >on; sleep 0.5; $P ps $NAME | wc -l >leases; mv leases result' & ./await on`,
+		grace:  "0", want: "1",
+	},
+
+	// These fail.
+	{
+		name: "a failure with a watchdog", script: `sleep 1000 & echo $! >left.pid; exit 3`,
+		code: 3, says: "(LEFT), which the command had left running",
+	},
+	{
+		name: "a failure with a mock server", script: mockServer + "; exit 3", needs: []string{"python3"},
+		grace: "100ms", code: 3, says: "(LEFT)",
+	},
+	{
+		name: "a failure with tee", script: logThroughTee + `./helper 2>log & ./await helping; exit 3`,
+		code: 3, says: "had left running", want: "working\nhelper stopped",
+	},
+	{
+		name: "a failure with a running upload", script: `backup() { ./dump | ./upload; }; backup & ./await part; exit 3`,
+		code: 3, says: "had left running", probe: askUpload, want: "nothing",
+	},
+	{
+		name: "a failure with ssh-agent", script: sshAgent + "; exit 3", needs: []string{"ssh-agent"},
+		code: 3, says: "had left running", probe: askSSHAgent, want: "gone",
+	},
+
+	// These are stopped.
+	{
+		name:   "a stopped tee with a trap",
+		script: logThroughTee + `trap 'echo cleaned up; exit 5' TERM; sh -c 'echo sleeping >&2; exec sleep 1000'`,
+		stopAt: "sleeping", code: 5, want: "working\ncleaned up",
+	},
+	{
+		name: "a stopped upload", script: `./dump | ./upload`,
+		stopAt: "uploading", code: 143, probe: askUpload, want: "nothing",
+	},
+	{
+		name: "a stopped upload with a log", script: `mkfifo pipe; cat <pipe >log & exec >pipe; ./dump | ./upload`,
+		stopAt: "uploading", code: 143, probe: askUpload, want: "nothing",
+	},
+	{
+		name: "a stopped upload in a nested run", script: nestedRun + `-c './dump | ./upload' & ./await part`,
+		stopAt: "which shares its permits", code: 143, probe: askUpload, want: "nothing",
+	},
+	{
+		name: "a stopped job whose reader hangs",
+		script: `mkfifo pipe; sh -c 'echo $$ >left.pid; exec sleep 1000' <pipe & exec >pipe; ./await left.pid
+			trap 'exit 0' TERM; sh -c 'echo sleeping >&2; exec sleep 1000'`,
+		grace: "100ms", stopAt: "sleeping", code: cli.ExitWorkLost,
+		says: "(LEFT), so some of the command's output may be lost",
+	},
+
+	// Here run is PID 1, whose exit kills all other processes.
+	{name: "PID 1 with short work", launcher: asPID1, script: `(sleep 0.2; echo done >result) &`, want: "done"},
+	{name: "PID 1 with a daemon", launcher: asPID1, script: `setsid ./app &`},
+	{
+		name: "PID 1 with an upload", launcher: asPID1, script: `./dump | ./upload &`,
+		grace: "100ms", code: cli.ExitWorkLost, says: "run is PID 1, and its exit kills ",
+	},
+}
+
+func TestAScriptFaresAsWithoutRunAfterASuccessAndLeavesNothingOtherwise(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, c := range scriptCases {
+		for place, onTerminal := range map[string]bool{"cron": false, "terminal": true} {
+			t.Run(c.name+"/"+place+"/run", func(t *testing.T) { c.check(t, url, onTerminal, true) })
+			if c.leavesProcesses() {
+				t.Run(c.name+"/"+place+"/alone", func(t *testing.T) { c.check(t, url, onTerminal, false) })
+			}
+		}
+	}
+}
+
+// leavesProcesses reports whether processes may outlive run.
+func (c scriptCase) leavesProcesses() bool { return c.code == 0 && c.launcher == "" }
+
+func (c scriptCase) check(t *testing.T, url string, onTerminal, underRun bool) {
+	t.Parallel()
+	testenv.Need(t, c.needs...)
+	if c.launcher != "" {
+		testenv.Need(t, "unshare")
+		if exec.Command("sh", "-c", c.launcher+" true").Run() != nil {
+			testenv.Missing(t, "root with CAP_SYS_ADMIN")
+		}
+	}
+	command := "sh script"
+	if underRun {
+		command = fmt.Sprintf("%s $P run $NAME --limit 1 --ttl 10m --stop-grace %s --quiet=%t -- sh script",
+			c.launcher, cmp.Or(c.grace, "3m"), c.stopAt == "")
+	}
+	// On a terminal, this shell controls jobs and stays, like a login shell.
+	login := `[ -t 0 ] && set -m; sh -c 'echo $$ >main.pid; exec ` + command + `'; echo $? >code; read line`
+	j := newScript(t, url, login)
+	name := sha256Hex(t.Name())
+	j.Env = append(j.Env, "NAME="+name)
+	j.writeFile("script", c.script)
+	j.addScriptTools()
+
+	output, hangUp := j.startWithOutput(onTerminal)
+	if c.stopAt != "" {
+		testenv.AwaitText(t, c.stopAt, output.String)
+		j.must(syscall.Kill(j.awaitFile("main.pid"), syscall.SIGTERM))
+	}
+	code := j.awaitFile("code")
+
+	if code != c.code {
+		t.Errorf("got the exit code %d and %q, want %d", code, output, c.code)
+	}
+	if left := j.descendants(); !c.leavesProcesses() && len(left) > 0 {
+		t.Errorf("run has ended, but the processes %v have not", left)
+	}
+	if underRun && !isFree(t, url, name) {
+		t.Error("run has ended, but its permit is not free")
+	}
+	if underRun && c.says != "" {
+		left, _ := os.ReadFile(filepath.Join(j.Dir, "left.pid")) // Not every script writes it.
+		testenv.AwaitText(t, strings.ReplaceAll(c.says, "LEFT", strings.TrimSpace(string(left))), output.String)
+	} else if c.stopAt == "" {
+		expectAbsent(t, "the output", output.String(), "permitd:")
+	}
+	hangUp()
+	j.writeFile("finish", "\n")
+	j.awaitProbe(cmp.Or(c.probe, "cat result"), c.want)
+}
+
+// addScriptTools writes scriptTools, and has the processes that remain killed with the test.
+func (j testJob) addScriptTools() {
+	for name, text := range scriptTools {
+		j.writeFile(name, "#!/bin/sh\n"+text)
+	}
+	j.t.Cleanup(func() {
+		for _, pid := range j.descendants() {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // It may have ended.
+		}
+	})
+}
+
+// descendants returns the live processes that have come from j. All but ssh-agent stay in its directory.
+func (j testJob) descendants() (pids []int) {
+	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // The pattern is valid.
+	for _, link := range links {
+		if dir, _ := os.Readlink(link); dir == j.Dir {
+			pid, _ := strconv.Atoi(strings.Split(link, "/")[2])
+			pids = append(pids, pid)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(j.Dir, "agent.pid")); err == nil {
+		pids = append(pids, j.awaitFile("agent.pid"))
+	}
+	return slices.DeleteFunc(pids, func(pid int) bool { return pid == j.Process.Pid || !isAlive(pid) })
+}
+
+// startWithOutput starts j as cron does, with a pipe for its output, or on a terminal. hangUp closes that terminal, as
+// the end of an ssh connection does, and waits for the end of j.
+func (j testJob) startWithOutput(onTerminal bool) (output *testio.Buffer, hangUp func()) {
+	if onTerminal {
+		terminal, err := pty.Start(j.Cmd)
+		j.must(err)
+		return j.collect(terminal), func() {
+			j.must(terminal.Close())
+			awaitEnd(j.t, j.Cmd)
+		}
+	}
+	pipe, writer, err := os.Pipe()
+	j.must(err)
+	j.Stdout, j.Stderr = writer, writer
+	j.must(j.Start())
+	j.must(writer.Close())
+	return j.collect(pipe), func() { awaitEnd(j.t, j.Cmd) }
+}
+
+// collect reads a pipe or a terminal until the test ends.
+func (j testJob) collect(file *os.File) *testio.Buffer {
+	output, screen := &testio.Buffer{}, testenv.Screen(j.t, file)
+	go func() { _, _ = io.Copy(output, screen) }()
+	j.t.Cleanup(func() { _ = file.Close() })
+	return output
+}
+
+// awaitProbe waits until a shell command in the job's directory prints want.
+func (j testJob) awaitProbe(command, want string) {
+	j.t.Helper()
+	testenv.Await(j.t, fmt.Sprintf("%q prints %q", command, want), func() (string, bool) {
+		probe := exec.Command("sh", "-c", command)
+		probe.Dir = j.Dir
+		out, _ := probe.Output() // It fails until the work is done.
+		return string(out), strings.TrimSpace(string(out)) == want
+	})
+}
+
+// run has a terminal for its messages, so it says when it waits. Only for the hang-up does that terminal control run.
+func TestWhatWouldStopAJobOnlyEndsTheWaitAfterASuccess(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+	for _, how := range []string{"term", "hangup", "break", "kill9", "suspend"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			ttl := "10m"
+			if how == "suspend" {
+				ttl = "6s"
+			}
+			j := newTestJob(t, url, "--ttl", ttl, "--stop-grace", "3m", "-c",
+				"echo $PPID >supervisor.pid; nohup ./app >log 2>&1 &")
+			j.addScriptTools()
+			screen, terminal, err := pty.Open()
+			j.must(err)
+			j.Stdin, j.Stderr = terminal, terminal
+			j.SysProcAttr.Setctty = how == "hangup"
+			j.must(j.Start())
+			j.must(terminal.Close())
+			testenv.AwaitText(t, "the command has ended; waiting up to 3m for ", j.collect(screen).String)
+
+			want := "exit status 0"
+			switch how {
+			case "term":
+				j.must(j.Process.Signal(syscall.SIGTERM))
+			case "hangup":
+				j.must(screen.Close())
+			case "break":
+				mustRun(t, how, t.Name(), firstLeaseID(t, url, t.Name()), "--yes", "--url", url)
+			case "kill9":
+				j.must(j.Process.Kill())
+				want = "signal: killed"
+			case "suspend":
+				resume := suspend(t, j.Cmd)
+				awaitGone(t, j.awaitFile("supervisor.pid"))
+				resume()
+			}
+
+			awaitEnd(t, j.Cmd)
+			expectEqual(t, "the end of run", j.ProcessState.String(), want)
+			awaitGone(t, j.awaitFile("supervisor.pid"))
+			j.writeFile("finish", "\n")
+			j.awaitProbe("cat result", "done")
+		})
+	}
+}
