@@ -189,17 +189,21 @@ const cases = {
     await assert.rejects(permits.holding("gpu", job, () => JSON.parse("{")), SyntaxError)
     const caller = new AbortController()
     await permits.holding("gpu", {...job, signal: caller.signal}, () => caller.abort())
+    const timer = new AbortController()
+    const timeOut = () => timer.abort(new DOMException("as from AbortSignal.timeout", "TimeoutError"))
+    await permits.holding("gpu", {...job, signal: timer.signal}, timeOut)
     await permits.holding("gpu", job, lease => lease.markUnfinished())
     await permits.holding("gpu", job, () => {})
 
     await assert.rejects(permits.acquire("gpu", job), {kind: "lease_released"})
   },
 
-  async testWorkThatOutlastsATimeoutOrIsMarkedKeepsItsKey() {
+  async testMarkedWorkKeepsItsKeyAfterAnAbort() {
     const timer = new AbortController()
     const caller = new AbortController()
-    await permits.holding("gpu", {limit: 1, key: "long", signal: timer.signal}, () => {
+    await permits.holding("gpu", {limit: 1, key: "long", signal: timer.signal}, lease => {
       timer.abort(new DOMException("as from AbortSignal.timeout", "TimeoutError"))
+      lease.markFinished()
     })
     await assert.rejects(permits.holding("gpu", {limit: 1, key: "marked", signal: caller.signal}, lease => {
       caller.abort()
