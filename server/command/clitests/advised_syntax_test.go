@@ -100,6 +100,10 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 			`PATCH /v1/semaphores/gpu _{"requests":{"rate":"1/s"}}}`, "get gpu --json", `"rate":"1/`,
 		},
 		{"POST /v1/acquire permits=2", `JSON: (\S+)`, "POST /v1/acquire _", "get gpu --json", `"in_use":2`},
+		{
+			`PUT /v1/semaphores/new {"slots":[]}`, `list it in (\w+)`, `PUT /v1/semaphores/new {"slots":["a"],"_":["a"]}`,
+			"get new --json", `"available":0`,
+		},
 		{"GET /v1/semaphores/new", `PUT \S+ with (\S+)`, "PUT /v1/semaphores/new _", "get new --json", `"limit":3`},
 	} {
 		t.Run(c.mistake, func(t *testing.T) {

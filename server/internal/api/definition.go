@@ -158,7 +158,8 @@ type Limits struct {
 	BackoffMax *Duration `json:"backoff_max,omitempty" swaggertype:"string" example:"1m"`
 	// Caps for up to 1,000 single tenants, which replace `share_max`.
 	ShareOverrides map[string]*int `json:"share_overrides,omitempty"`
-	// Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names.
+	// Up to 1,000 names for the permits. Leave `limit` out, because the limit is the number of names. An empty list
+	// without a `limit` is an error, except in a PATCH, which keeps the limit.
 	Slots []SlotName `json:"slots,omitempty" swaggertype:"array,string"`
 	// Slots that are not granted, by name, or by number if they have no names. A PATCH can also add one with `"+3"` or
 	// remove one with `"-2"`.
@@ -237,11 +238,27 @@ func convertNames[To, From ~string](names []From) (out []To) {
 	return out
 }
 
+// CheckSlots checks a definition that has the field slots. With neither a name nor a limit, a pool whose last name was
+// removed would be unlimited beside a budget. Commands call it too, because the Go client omits an empty list.
+func CheckSlots[Name ~string](names []Name, limit int) error {
+	if limit != 0 || len(convertNames[string](names)) > 0 {
+		return nil
+	}
+	return &engine.Error{
+		Kind:   semaphore.ErrInvalid.Kind,
+		Field:  "slots",
+		Detail: "slots: must have a name; to grant nothing, keep the last name and list it in disabled_slots",
+	}
+}
+
 // Convert turns the definition of a request into the engine's. It drops a shadow policy that has the same name, version
 // and configuration as the enforced policy, since there would be nothing to compare.
 func (d *Definition) Convert() (engine.Definition, error) {
 	if err := d.normalizeChain(); err != nil {
 		return engine.Definition{}, err
+	}
+	if err := CheckSlots(d.Slots, int(d.Limit)); d.Slots != nil && err != nil {
+		return engine.Definition{}, InvalidDefinition(err)
 	}
 	want := d.toEngine()
 	if err := cmp.Or(refuseHiddenConfig("policy", want.Policy), refuseHiddenConfig("shadow", want.Shadow)); err != nil {

@@ -25,9 +25,10 @@ func ApplyPatch(before *engine.Definition, patch []byte) (Definition, error) {
 	}
 	d.pausedGiven = params.Names(patch, "paused")
 	d.relative = err == nil && hasRelativeAmount(patch)
+	d.Slots = convertNames[SlotName](d.Slots) // An empty list becomes nil, since a PATCH may remove all names.
 	// With named slots, the limit follows their number, unless the patch changes the limit itself.
-	if slots := len(convertNames[string](d.Slots)); slots > 0 && int(d.Limit) == before.Limit {
-		d.Limit = Amount(slots)
+	if len(d.Slots) > 0 && int(d.Limit) == before.Limit {
+		d.Limit = Amount(len(d.Slots))
 	}
 	if err == nil && params.Names(patch, "disabled_slots") {
 		err = d.changeDisabledSlots(before.LimitsOrNone().DisabledSlots)

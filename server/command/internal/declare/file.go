@@ -32,6 +32,7 @@ import (
 	"github.com/permitd/permitd/policies"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/parse"
 	"github.com/permitd/permitd/server/internal/textfile"
 )
@@ -63,6 +64,8 @@ func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(i
 	}
 	problems := &Problems{file: f}
 	f.expandRateLists(problems)
+	f.checkSlots(problems, sectionSemaphores, f.Semaphores)
+	f.checkSlots(problems, sectionTemplates, f.Templates)
 	for _, name := range slices.Sorted(maps.Keys(f.Policies)) {
 		if err := f.checkMemory(); err != nil {
 			return nil, err
@@ -96,6 +99,17 @@ func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(i
 		f.Policies[name] = m
 	}
 	return f, problems.orNil()
+}
+
+// checkSlots finds the pools of a section that have lost their last name. Only the file can tell those from a null.
+func (f *File) checkSlots(problems *Problems, section string, definitions map[string]client.Definition) {
+	for _, name := range slices.Sorted(maps.Keys(definitions)) {
+		d := definitions[name]
+		hasSlots := d.Lists().Slots != nil && !f.lines.HasNull(section, name, "slots")
+		if err := api.CheckSlots(d.Lists().Slots, d.Limit); hasSlots && err != nil {
+			problems.add(asProblem(err), section, name)
+		}
+	}
 }
 
 // readModule reads the module at path, which is the value of key.
