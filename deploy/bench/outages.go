@@ -267,8 +267,6 @@ func (b *bench) largeFailovers() {
 	})
 	oldStopped, oldKilled := measure([2]*process{first, b.startBaseline(nodes...)})
 	first = b.startServer(nodes...)
-	_, err := b.client(first.url).FinishUpgrade(context.Background())
-	b.check(err)
 	stopped, killed := measure([2]*process{first, b.startServer(nodes...)})
 	b.checkTimeRegression(stopped, oldStopped)
 	b.checkTimeRegression(killed, oldKilled)

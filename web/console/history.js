@@ -85,7 +85,7 @@ function Leases({of: past}) {
   const notes = [
     `The history is complete since ${exact(past.complete_since)}.`,
     ...past.gaps.map(gap => `Leases that ended from ${exact(gap.from)} to ${exact(gap.to)} may be missing.`),
-    past.stored ? "" : "New entries will not survive a restart: a node is low on memory, or an upgrade is not finished.",
+    past.stored ? "" : "New entries will not survive a restart: a node is low on memory.",
   ].join(" ")
   if (!past.items.length) return html`<${Empty} title="No lease is on record for this time">${notes}<//>`
   const head = html`<h2>Leases</h2><p>${plural(past.items.length, "entry", "entries")}, the latest first</p>`

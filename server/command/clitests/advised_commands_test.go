@@ -53,7 +53,6 @@ var advisedChanges = map[string]string{
 	"server/command/internal/admincmd/resize.go":           "edit",
 	"server/command/internal/admincmd/revoke_break.go":     "break",
 	"server/command/internal/admincmd/template.go":         "template edit",
-	"server/command/internal/admincmd/upgrade.go":          "upgrade finish",
 	"server/command/internal/cli/guesses.go":               "import, policy bind, policy put, policy rm",
 	"server/command/internal/cli/hints.go":                 "serve",
 	"server/command/internal/admincmd/definition_rates.go": "edit",
