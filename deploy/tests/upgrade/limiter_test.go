@@ -11,13 +11,6 @@ import (
 	"github.com/permitd/permitd/server/limiter"
 )
 
-func connect(t *testing.T, urls string) *client.Client {
-	c, err := client.New(client.Config{URL: urls})
-	testenv.NoError(t, err)
-	t.Cleanup(c.Close)
-	return c
-}
-
 // newLimiter returns a limiter that would pass a request if it took a failure for an outage.
 func newLimiter(t *testing.T, c *client.Client, name string, concurrency int) *limiter.Limiter {
 	options := limiter.Options{Rate: "1000/365d", Concurrency: concurrency, FailOpen: true, UnavailableAfter: testenv.Patience}
