@@ -25,7 +25,11 @@ type Release struct {
 }
 
 // Last is the newest release.
-var Last = Release{name: "0.23", Format: 6, commit: "6540a0bbc444c15262536ecb94b263177d3e02dd"}
+var Last = Release{name: "0.24", Format: 6, commit: "8ff7afb0d5014dad36cf53090fc6ad5e969f73b6"}
+
+// OlderRuntimes is the release whose libraries the manual offers to users of older runtimes. Tests use only those
+// libraries, so [All] leaves it out.
+var OlderRuntimes = Release{name: "0.23", Format: 6, commit: "6540a0bbc444c15262536ecb94b263177d3e02dd"}
 
 // These releases only write old data for the tests. Format 1 needs a migration. The formats 2 to 5 are converted alike,
 // so the oldest and the newest stand for all four.
@@ -35,7 +39,7 @@ var (
 	Format5 = Release{name: "0.5", Format: 5, commit: "4e01c7ded43fe5b45486173f2ffab32be1b5dc97"}
 )
 
-// All lists the releases that tests use, oldest first.
+// All lists the releases whose programs the tests run, oldest first.
 var All = []Release{Format1, Format2, Format5, Last}
 
 // ErrNoHistory means that the repository lacks the release's commit, as a shallow clone does.
@@ -63,7 +67,7 @@ func (r Release) NeedProgram(t testing.TB) string {
 	return program
 }
 
-// String returns the release's name, such as "0.23".
+// String returns the release's name, such as "0.24".
 func (r Release) String() string { return r.name }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps
@@ -112,6 +116,16 @@ func (r Release) Program() (string, error) {
 		return "", err
 	}
 	return filepath.Join(dir, "permitd"), nil
+}
+
+// CompileLibraries leaves the release's Go client and limiter in Go's build cache, and downloads their modules.
+func (r Release) CompileLibraries() error {
+	source, err := r.Source()
+	if err != nil {
+		return err
+	}
+	_, err = run(source, "go", "build", r.BuildFlag(), "-buildvcs=false", "./server/client", "./server/limiter")
+	return err
 }
 
 func run(dir, program string, args ...string) (string, error) {

@@ -206,6 +206,18 @@ var commandScripts = map[string][]commandStep{
 		{"acquire lock/a --limit 1 --ttl 1h", "", 0},
 		{"run lock/a --limit 1 --wait 0 -- true", "in use", 75},
 	},
+	"any one of several": {
+		{"create spare 1", "spare", 0},
+		{"acquire db spare --any --ttl 1h", "db", 0},
+		{"run db spare --any -- printenv PERMITD_SEMAPHORE", "spare", 0},
+		{"acquire spare --ttl 1h", "", 0},
+		{"run db spare --any --wait 0 -- true", "in use", 75},
+	},
+	"a peek with a cost": {
+		{"consume sms --rate 5/300d --cost requests=3", "", 0},
+		{"consume sms --rate 5/300d --cost requests=3 --peek", "too little left", 75},
+		{"consume sms --rate 5/300d --cost requests=2 --peek", "", 0},
+	},
 	"undeclare": {
 		{"get db", "defined_by", 0},
 		{"undeclare db", "", 0},

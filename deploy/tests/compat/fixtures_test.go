@@ -19,6 +19,7 @@ import (
 )
 
 // fixture is a store that populate filled at a release, and what that release answered. A fixture never changes.
+// On Redis, the release must run with --durable-nodes, or the new nodes of a test would count as a loss of data.
 type fixture struct {
 	Answers answers
 	Content map[string]value // by file name, or by "NODE KEY"
@@ -32,7 +33,7 @@ type value struct {
 	Sorted []redis.Z         `json:",omitempty"`
 }
 
-// The first release of each storage format has a fixture. So has 0.22, for the optional fields of format 6.
+// The first release of each storage format has a fixture. So have 0.22 and 0.23, for the optional fields of format 6.
 //
 // This test also runs in a source archive, so it may use neither git nor a released program.
 func TestStoredFixturesOpenWhole(t *testing.T) {
@@ -43,7 +44,14 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 			openFixtures(t, fmt.Sprint("format", format), format, func(*server) {})
 		})
 	}
-	t.Run("release 0.22", func(t *testing.T) { openFixtures(t, "release0.22", 6, verifyOptionalFieldsOfFixture) })
+	t.Run("release 0.22", func(t *testing.T) { openFixtures(t, "release0.22", 6, verifyOptionalFieldsOf022) })
+	t.Run("release 0.23", func(t *testing.T) {
+		openFixtures(t, "release0.23", 6, func(s *server) {
+			verifyOptionalFieldsOf023(s)
+			// A late limit that 0.23 has stored also binds a request that names only a rate.
+			s.expect(423, lateLimit, "rate=100/366d&wait=0")
+		})
+	})
 }
 
 func openFixtures(t *testing.T, name string, format int, verifyMore func(*server)) {

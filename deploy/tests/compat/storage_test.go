@@ -239,18 +239,31 @@ func populateOptionalFields(s *server, a answers) {
 	populateAdditions(s, a)
 	populatePerUser(s, a)
 	populatePlainBackoff(s, a)
+	populateLateLimit(s, a)
+	populateUndeclaredPause(s, a)
+	populateAny(s, a)
+	populateRollback(s, a)
 }
 
 func verifyOptionalFields(s *server) {
-	verifyOptionalFieldsOfFixture(s)
+	verifyOptionalFieldsOf023(s)
+	verifyLateLimit(s)
+	verifyUndeclaredPause(s)
+	verifyAny(s)
+	verifyRollback(s)
+}
+
+// verifyOptionalFieldsOf023 checks the optional fields that the fixture of release 0.23 has too.
+func verifyOptionalFieldsOf023(s *server) {
+	verifyOptionalFieldsOf022(s)
 	verifyRateList(s)
 	verifyAdditions(s)
 	verifyPerUser(s)
 	verifyPlainBackoff(s)
 }
 
-// verifyOptionalFieldsOfFixture checks the optional fields that the fixture of release 0.22 has too.
-func verifyOptionalFieldsOfFixture(s *server) {
+// verifyOptionalFieldsOf022 checks the optional fields that the fixture of release 0.22 has too.
+func verifyOptionalFieldsOf022(s *server) {
 	verifyTopUps(s)
 	verifyKeyAndFreeze(s)
 	verifyList(s)
@@ -391,6 +404,58 @@ func verifyPlainBackoff(s *server) {
 	held := s.expect(200, "POST "+semaphores+"no-backoff/acquire", "")
 	s.expect(200, "POST /v1/release", "backoff=24h&lease="+held.text("lease"))
 	s.expect(200, "POST "+semaphores+"no-backoff/acquire", "wait=0")
+}
+
+const lateLimit = "POST " + semaphores + "late-limit/acquire"
+
+// populateLateLimit stores a limit of 1 that came to a name which a request had created with only a rate.
+func populateLateLimit(s *server, a answers) {
+	s.expect(200, "POST "+semaphores+"late-limit/consume", "rate=100/366d")
+	a["late limit"] = s.expect(200, lateLimit, "rate=100/366d&limit=1&ttl=0")
+}
+
+// verifyLateLimit checks that the limit binds a request which names it, but none that names only the rate.
+func verifyLateLimit(s *server) {
+	s.expect(423, lateLimit, "rate=100/366d&limit=1&wait=0")
+	s.expect(200, lateLimit, "rate=100/366d&wait=0")
+}
+
+// populateUndeclaredPause stores the pause of a name that a caller has created.
+func populateUndeclaredPause(s *server, a answers) {
+	const name = semaphores + "paused-lock"
+	s.expect(200, "POST "+name+"/acquire", "limit=1&ttl=0")
+	a["undeclared pause"] = s.expect(200, "PATCH "+name, `{"paused":true}`)
+}
+
+func verifyUndeclaredPause(s *server) {
+	s.expect(200, "GET "+semaphores+"paused-lock", "").has(s.t, "declared=false", "definition.paused=true")
+}
+
+const acquireAny = `{"permits":{"key-a":1,"key-b":1},"any":true,"limit":1,"ttl":"0","key":"any"}`
+
+// populateAny stores a lease of the second of two names, of which the request wanted any one.
+func populateAny(s *server, a answers) {
+	s.expect(200, "POST "+semaphores+"key-a/acquire", "limit=1&ttl=0")
+	a["any"] = s.expect(200, "POST /v1/acquire", acquireAny)
+}
+
+func verifyAny(s *server) {
+	s.expect(200, "POST /v1/acquire", acquireAny).has(s.t, "replayed=true", "permits.0.semaphore=key-b")
+}
+
+// populateRollback stores a policy with three versions, of which a binding was rolled back from the second.
+func populateRollback(s *server, a answers) {
+	const policy = "PUT /v1/policies/rolled-back"
+	first := s.expect(201, policy, guest(released.Last, "c/gold.wasm")).text("versions.0.sha256")
+	s.expect(200, policy, guest(released.Last, "rust/gold.wasm"))
+	s.expect(201, "PUT "+semaphores+"pinned", `{"limit":1,"policy":{"name":"rolled-back"}}`)
+	s.expect(200, "PATCH "+semaphores+"pinned", `{"policy":{"name":"rolled-back","version":"`+first+`"}}`)
+	a["rolled back"] = s.expect(200, policy, guest(released.Last, "assemblyscript/gold.wasm"))
+}
+
+// verifyRollback checks that the server does not offer the faulty second version for a rollback.
+func verifyRollback(s *server) {
+	s.expect(200, "GET /v1/policies/rolled-back", "").has(s.t, "rollback_sha256=<nil>")
 }
 
 // verify checks that a server has all that populate stored in a format, and that the holders can go on.

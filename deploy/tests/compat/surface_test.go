@@ -64,6 +64,7 @@ func tour(s *server) answers {
 	v.useBudgetsAndTrials()
 	v.useOperatorsCalls()
 	v.useWhatRequestsName()
+	v.usePoolsAndPeeks()
 	v.listMetricsAndRoutes()
 	return v.seen
 }
@@ -206,6 +207,22 @@ func (v *visitor) useWhatRequestsName() {
 	populatePerUser(v.server, v.seen)
 	populatePlainBackoff(v.server, v.seen)
 	v.rest(423, "POST "+semaphores+"backed-off/acquire", "wait=0")
+}
+
+func (v *visitor) usePoolsAndPeeks() {
+	populateAny(v.server, v.seen)
+	v.message(`{"type":"acquire","ref":"any","permits":{"key-a":1,"key-b":1},"any":true,"wait":"0"}`, "refused")
+
+	populateLateLimit(v.server, v.seen)
+	v.rest(200, lateLimit, "rate=100/366d")
+	v.rest(200, "GET "+semaphores+"late-limit", "")
+	v.rest(200, "GET "+semaphores+"late-limit/leases", "")
+	v.rest(429, "POST "+semaphores+"late-limit/consume", "rate=100/366d&peek=true&cost.requests=99")
+
+	populateUndeclaredPause(v.server, v.seen)
+	populateRollback(v.server, v.seen)
+	v.expect(200, "POST "+semaphores+"metered/consume", "cost.tokens=5&attr.tenant=acme")
+	v.rest(200, "GET "+semaphores+"metered/balances?search=ACM", "")
 }
 
 func (v *visitor) listMetricsAndRoutes() {

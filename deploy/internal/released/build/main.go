@@ -1,4 +1,5 @@
-// Command build compiles the released programs that the tests run, so that no test has to wait for a compiler.
+// Command build compiles the released programs and libraries that the tests run, so that no test has to wait for a
+// compiler.
 package main
 
 import (
@@ -14,5 +15,9 @@ func main() {
 		if _, err := release.Program(); err != nil {
 			log.Fatal(err)
 		}
+	}
+	fmt.Println("the libraries of release", released.OlderRuntimes)
+	if err := released.OlderRuntimes.CompileLibraries(); err != nil {
+		log.Fatal(err)
 	}
 }

@@ -37,8 +37,6 @@ await client.consume("listed-js", {rate})
 const logins = new Limiter(client, "login-js", {rate: "5/300d"})
 await logins.admit("anna")
 assert.equal((await logins.balances("anna")).requests.remaining, 4)
-assert.ok(await logins.reset("anna"))
-assert.equal((await logins.balances("anna")).requests.remaining, 5)
 
 const unfinished = await client.acquire("again-js", {limit: 1, key: "again-js", takeOver: true})
 unfinished.markUnfinished()

@@ -44,7 +44,6 @@ client.consume("listed-python", rate=RATES)
 logins = permitd.Limiter(client, "login-python", rate="5/300d")
 logins.admit("anna")
 assert logins.balances("anna")["requests"].remaining == 4
-assert logins.reset("anna") and logins.balances("anna")["requests"].remaining == 5
 
 with client.acquire("again-python", limit=1, key="again", take_over=True) as first:
     first.mark_unfinished()

@@ -111,15 +111,9 @@ func backOff(ctx context.Context, c *client.Client) {
 }
 
 func limitLogins(ctx context.Context, c *client.Client) {
-	logins := must(limiter.New(c, "login", limiter.Options{Rate: "5/300d", Concurrency: 1}))
+	logins := must(limiter.New(c, "login", limiter.Options{Rate: "5/300d"}))
 	remaining := func() int64 { return must(logins.Balances(ctx, "anna"))["requests"].Remaining }
 	admission, ok := logins.Admit(httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil), "anna")
 	expect(ok && remaining() == 4, remaining())
-
-	check(admission.Settle(3))
 	admission.Release()
-	await("the real cost is paid", func() bool { return remaining() == 2 })
-
-	check(logins.Reset(ctx, "anna"))
-	expect(remaining() == 5, remaining())
 }

@@ -14,14 +14,16 @@ import (
 
 var serverURL, goldModule = os.Args[1], os.Args[2]
 
+// Each scenario has its own client and its own semaphores. The program's other parts add their scenarios.
+var scenarios = []func(context.Context, *client.Client){
+	waitAndLose, renewAndReleaseInParts, giveUpWaiting, releaseWhileWaiting, useExclusiveKey, runAgain, poll,
+	connectWithTLS,
+	payAndRefund, consumeQuota, observeAndRefill, listBalances, nameRate, peekAndRefill, backOff, limitLogins,
+	bindPolicies, explainWaiting, promoteAndRevoke, freeze, undeclare, inspectServers,
+}
+
 func main() {
-	// Each scenario has its own client and its own semaphores.
-	for _, scenario := range []func(context.Context, *client.Client){
-		waitAndLose, renewAndReleaseInParts, giveUpWaiting, releaseWhileWaiting, useExclusiveKey, runAgain, poll,
-		connectWithTLS,
-		payAndRefund, consumeQuota, observeAndRefill, listBalances, nameRate, peekAndRefill, backOff, limitLogins,
-		bindPolicies, explainWaiting, promoteAndRevoke, freeze, undeclare, inspectServers,
-	} {
+	for _, scenario := range scenarios {
 		c := must(client.New(client.Config{URL: serverURL}))
 		scenario(context.Background(), c)
 		c.Close()
