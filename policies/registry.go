@@ -55,7 +55,6 @@ type record struct {
 	// has left behind. It is empty if a release that does not know it has written the record.
 	Fallbacks []string `json:"fallbacks,omitempty"`
 	// RolledBack has the sums of the versions from which a single binding was rolled back since their last activation.
-	// A release that does not know it erases it.
 	RolledBack []string `json:"rolled_back,omitempty"`
 
 	// builtin is nil if the policy is stored.

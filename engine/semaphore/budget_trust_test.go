@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A follower of an earlier release does not say who is a guest. So its callers must not get the large cap of the debt.
-func TestAReportThroughAServerThatKnowsNoGuestsLeavesTheDebtOfAGuest(t *testing.T) {
+// A holder that is not marked as trusted may be a guest, so it must not get the large cap of the debt.
+func TestAReportOfAHolderThatIsNotTrustedLeavesTheDebtOfAGuest(t *testing.T) {
 	t.Parallel()
 	const sent = `{"id":"a","wants":[{"semaphore":"llm","permits":1}],"holder":{"principal":"visitor"}}`
 	var a Acquire

@@ -59,8 +59,8 @@ func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 			_, acquireErr := c.Acquire(ctx, "db", request)
 			_, consumeErr := c.Consume(ctx, "db", request)
 
-			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.23 or later")
-			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.23 or later")
+			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.24 or later")
+			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.24 or later")
 		})
 	}
 }

@@ -26,8 +26,7 @@ func (c *Client) AllPolicies(ctx context.Context) iter.Seq2[Policy, error] {
 // PolicyResult counts what one binding of a policy has decided with its version and configuration, on this leader.
 type PolicyResult struct {
 	SHA256 string `json:"sha256"`
-	// Semaphores has the binding's semaphore, or the pattern of its template. A server of 0.23 has one result for all
-	// bindings with the same version and configuration.
+	// Semaphores has the binding's semaphore, or the pattern of its template.
 	Semaphores []string `json:"semaphores"`
 	// Calls counts the calls, by decision.
 	Calls map[string]uint64 `json:"calls"`

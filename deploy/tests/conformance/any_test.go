@@ -16,9 +16,6 @@ func (a *actor) acquireAny(from string, r request, semaphores ...string) *ask {
 
 // The lease comes from the second name, so a library that looked at the first would have the wrong slots.
 func takeAnyOne(t *testing.T, a *actor) {
-	if *useRelease {
-		t.Skip("the last release does not know any")
-	}
 	s := start(t, "--data", ":memory:")
 	must(s.Acquire(t.Context(), "pixel", client.Request{Limit: 1}))
 	must(s.Put(t.Context(), "galaxy", client.Definition{Limit: 1, Limits: &client.Limits{Slots: []string{"s24"}}}, 0))
@@ -45,16 +42,5 @@ func takeAnyOne(t *testing.T, a *actor) {
 		if !strings.Contains(strings.ToLower(e.Detail), "cannot be combined with also or all") {
 			t.Errorf("got %+v for %+v, want a refusal of that option", e, r)
 		}
-	}
-}
-
-func withholdAnyFromOldServer(t *testing.T, a *actor) {
-	url := oldServer(t, func() []string { return requiredFeatures })
-	a.connect(url, url, "")
-
-	e := a.acquireAny(url, request{}, "pixel", "galaxy").failsAs("upgrade_required")
-
-	if !strings.Contains(e.Detail, "lacks the feature any") {
-		t.Errorf("got %+v, want the missing feature", e)
 	}
 }

@@ -62,7 +62,6 @@ var commonScenarios = []scenario{
 	{"whose clock stood still lose no lease by a grant after a long wait", library | timed, keepLeaseAtLateGrant},
 	{"take all that is free without waiting", library, takeAllFree},
 	{"take any one of several semaphores", library, takeAnyOne},
-	{"send any to no server that would take all names", library, withholdAnyFromOldServer},
 	{"need a token", 0, needAToken},
 	{"say why they were refused", library, sayWhyRefused},
 	{"give everything back when they are closed", library, giveBack},

@@ -36,7 +36,7 @@ func TestCommandsSayWhenTheServerIsTooOld(t *testing.T) {
 	defer old.Close()
 	const tooOld = "the server is too old for this library"
 	for line, want := range map[string]string{
-		"consume api --rate 5/m":      "upgrade_required: " + tooOld + ": it needs permitd 0.23 or later",
+		"consume api --rate 5/m":      "upgrade_required: " + tooOld + ": it needs permitd 0.24 or later",
 		"acquire api --cost tokens=9": "upgrade_required: " + tooOld + `: it does not know the field "cost"`,
 		"refill api":                  tooOld,
 		"topup api tokens 5":          tooOld,
@@ -45,5 +45,18 @@ func TestCommandsSayWhenTheServerIsTooOld(t *testing.T) {
 		"backup -":                    tooOld,
 	} {
 		expectAt(t, old.URL, line, cli.ExitUsage, want)
+	}
+}
+
+// An old server would convert its data permanently at POST /v1/upgrade/finish. The help promises no such change.
+func TestTheUpgradeCommandsOnlyShowAnOlderFormat(t *testing.T) {
+	t.Parallel()
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		expectEqual(t, "the request", r.Method+" "+r.URL.Path, "GET /v1/upgrade")
+		_, _ = io.WriteString(w, `{"format":5,"newest":6}`)
+	}))
+	defer old.Close()
+	for _, name := range []string{"status", "finish"} {
+		expectEqual(t, name, mustRun(t, "upgrade", name, "--url", old.URL), "storage format 5; the newest is 6\n")
 	}
 }

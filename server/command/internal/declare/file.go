@@ -176,7 +176,7 @@ func (f *File) withoutOwnModules(d client.Definition) client.Definition {
 var standIn = client.Binding{Name: "builtin:size", Config: "standin 1"}
 
 // withoutOwnSteps is withoutOwnModules for one field. A list keeps its length, so that the server's errors have the
-// right numbers of steps, and so that a server which knows no lists refuses it.
+// right numbers of steps.
 func (f *File) withoutOwnSteps(b *client.Binding) *client.Binding {
 	if !f.hasModule(b) {
 		return b
