@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from ._loop import sleep
+from ._permit import Permit
 from ._response import Header, Refused, Response, answer_to, current_response, stems_from_refusal
 
 # READ_AHEAD_MAX is how many pieces of an upload are read while its request waits.
@@ -49,7 +50,7 @@ class ASGIMiddleware:
             if response.delayed_start:
                 await response.end_delay()
         except asyncio.CancelledError:
-            response.may_settle_late = True  # A thread of the handler may go on.
+            response.is_cut_short = True  # A thread of the handler may go on.
             raise
         except Exception as error:
             if isinstance(error, Refused):  # The application may have made it by itself.
@@ -90,6 +91,8 @@ class _ASGIResponse(Response):
     _read_ahead: tuple[asyncio.Future[Any], ...] = ()
     # _has_sent_refusal says that the rest of the application's response is dropped.
     _has_sent_refusal = False
+    # _is_disconnected says that the application has been told of a hang-up.
+    _is_disconnected = False
 
     def __init__(self, scope: Any, receive: Receive, send: Send) -> None:
         super().__init__()
@@ -102,11 +105,11 @@ class _ASGIResponse(Response):
             self._extensions = scope["extensions"] = dict(self._extensions)
 
     async def receive(self) -> Any:
-        if not self._read_ahead:
-            return await self._receive()
-        first = self._read_ahead[0]
+        pending = self._read_ahead[0] if self._read_ahead else self._receive()
         self._read_ahead = self._read_ahead[1:]
-        return await first
+        message = await pending
+        self._is_disconnected = message["type"] == "http.disconnect"
+        return message
 
     async def send(self, message: Any) -> None:
         if self._has_sent_refusal:
@@ -124,7 +127,7 @@ class _ASGIResponse(Response):
                 return
             is_streamed = "status" in message and b"content-length" not in [name.lower() for name, _ in headers]
             if is_streamed and self._loop and not self.encloses_another:  # An inner middleware has delayed it already.
-                self.may_settle_late = True
+                self.is_cut_short = True
                 self._delayed = (message,)
                 self.delayed_start = self._loop.create_task(self._send_delayed_later())
                 return
@@ -132,8 +135,8 @@ class _ASGIResponse(Response):
 
     def _pass_on(self, message: Any) -> Awaitable[None]:
         """Sends a message. A start must be a copy, whose list of headers may be changed."""
-        # Starlette does not close a body's generator if the caller leaves before the last piece.
-        self.may_settle_late = message.get("more_body", False) or "status" in message
+        # After a hang-up, Starlette's BaseHTTPMiddleware ends a body as if it were complete.
+        self.is_cut_short = self._is_disconnected or "status" in message or message.get("more_body", False)
         if message["type"] in STARTS:
             self.begin()
             if self.headers:
@@ -141,7 +144,7 @@ class _ASGIResponse(Response):
                 for name, value in self.headers.items():
                     if (encoded := name.lower().encode()) not in taken:
                         message["headers"].append((encoded, value.encode()))
-        elif self.leases:
+        elif self.held:
             self.check_leases()
         return self._send(message)
 
@@ -184,9 +187,9 @@ class _ASGIResponse(Response):
         await self._pass_on({"type": "http.response.body", "body": body})
         return True
 
-    def at_end(self, release: Callable[[], object]) -> None:
+    def hold(self, permit: Permit) -> None:
         self._extensions.pop(PATHSEND, None)
-        super().at_end(release)
+        super().hold(permit)
 
     def has_caller_left(self) -> bool:
         """ASGI reports a disconnect only after the request's body. So each call reads one more message ahead."""

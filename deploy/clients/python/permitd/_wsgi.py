@@ -77,7 +77,7 @@ class WSGIMiddleware:
         if refusal_body:
             HeldBody(body, response).close()
             return refusal_body
-        if response.holds_permits():
+        if response.held:
             return HeldBody(body, response)
         response.end()
         return body  # The web server can still send a file without copying it.
@@ -89,7 +89,7 @@ class WSGIResponse(Response):
     is_wsgi = True
 
     def end(self) -> None:
-        held_permits = self.holds_permits()
+        held_permits = bool(self.held)
         super().end()
         # Before 2.0.27, uWSGI by default runs no thread between requests, so nothing would send the releases.
         if held_permits and not getattr(sys.modules.get("uwsgi"), "has_threads", True):
@@ -102,6 +102,7 @@ class HeldBody:
     def __init__(self, body: Iterable[bytes], response: Response) -> None:
         self._body = body
         self._response = response
+        response.is_cut_short = True
 
     def __iter__(self) -> Iterator[bytes]:
         try:
@@ -111,6 +112,7 @@ class HeldBody:
         except Exception:  # Under ASGI, Django does not close a body that fails.
             self._response.end()
             raise
+        self._response.is_cut_short = False
         if self._response.is_wsgi:  # Under ASGI, Django reads a blocking body to its end before it sends any of it.
             self._response.end()
 

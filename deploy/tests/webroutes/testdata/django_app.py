@@ -21,8 +21,8 @@ settings.configure(
 def limited(request: HttpRequest) -> HttpResponseBase:
     order = json.loads(request.body)
     admission = orders.admit(order)
-    if order["handler"] == "stream":
-        return StreamingHttpResponse(orders.pieces(order))
+    if body := orders.body(order, admission):
+        return StreamingHttpResponse(body)
     return HttpResponse(orders.answer(order, admission))
 
 
@@ -42,8 +42,8 @@ def close(request: HttpRequest) -> HttpResponse:
 async def limited_async(request: HttpRequest) -> HttpResponseBase:
     order = json.loads(request.body)
     admission = await orders.admit_async(order)
-    if order["handler"] == "stream":
-        return StreamingHttpResponse(orders.pieces_async(order))
+    if body := orders.body_async(order, admission):
+        return StreamingHttpResponse(body)
     return HttpResponse(await orders.answer_async(order, admission))
 
 

@@ -10,7 +10,7 @@ permitd.init_flask(app)
 def limited() -> Response:
     order = request.get_json()
     admission = orders.admit(order)
-    return Response(orders.pieces(order) if order["handler"] == "stream" else orders.answer(order, admission))
+    return Response(orders.body(order, admission) or orders.answer(order, admission))
 
 
 @app.post("/balances")

@@ -4,7 +4,8 @@ import asyncio
 import ctypes
 import socket
 import threading
-from collections.abc import AsyncIterator, Iterator
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 import permitd
@@ -12,6 +13,7 @@ import permitd
 Order = dict[str, Any]
 
 BUSY_AFTER = 0.05
+LINGER_EVERY = 0.02
 
 clients: dict[str, permitd.Client] = {}
 async_clients: dict[str, permitd.AsyncClient] = {}
@@ -32,7 +34,7 @@ def admit(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         threading.Timer(BUSY_AFTER, block_process, [order]).start()
     for item in meetings(order):
-        keep(order, item, limiter(order | item).admit(item["user"], **item.get("call", {})))
+        keep(order, item, limiter(order | item).admit(item["user"], **call(order, item, limiter)))
     return order["admission"]
 
 
@@ -40,12 +42,18 @@ async def admit_async(order: Order) -> permitd.Admission[Any]:
     if "busy_ms" in order:
         asyncio.get_running_loop().call_later(BUSY_AFTER, block_process, order)
     for item in meetings(order):
-        keep(order, item, await async_limiter(order | item).admit(item["user"], **item.get("call", {})))
+        keep(order, item, await async_limiter(order | item).admit(item["user"], **call(order, item, async_limiter)))
     return order["admission"]
 
 
 def meetings(order: Order) -> list[Order]:
     return [*order.get("earlier", ()), order, *order.get("later", ())]
+
+
+def call(order: Order, meeting: Order, limiter_of: Callable[[Order], object]) -> dict[str, Any]:
+    """Returns the options of admit for a meeting."""
+    also = {limiter_of(order | other): other["user"] for other in meeting.get("also", ())}
+    return meeting.get("call", {}) | ({"also": also} if also else {})
 
 
 def keep(order: Order, meeting: Order, admission: permitd.Admission[Any]) -> None:
@@ -95,22 +103,55 @@ async def close_async(order: Order) -> None:
         await client.close()
 
 
+def body(order: Order, admission: permitd.Admission[Any]) -> Iterator[str] | None:
+    """Returns the body of a handler that streams, and otherwise None."""
+    if order["handler"] == "linger":
+        settle_in_background(order, admission)
+        return endless()
+    return pieces(order) if order["handler"] == "stream" else None
+
+
+def body_async(order: Order, admission: permitd.Admission[Any]) -> AsyncIterator[str] | None:
+    if order["handler"] == "linger":
+        settle_in_background(order, admission)
+        return endless_async()
+    return pieces_async(order) if order["handler"] == "stream" else None
+
+
+def settle_in_background(order: Order, admission: permitd.Admission[Any]) -> None:
+    threading.Thread(target=answer, args=[order | {"handler": "hold"}, admission], daemon=True).start()
+
+
+def endless() -> Iterator[str]:
+    while True:
+        yield "more\n"
+        time.sleep(LINGER_EVERY)
+
+
+async def endless_async() -> AsyncIterator[str]:
+    while True:
+        yield "more\n"
+        await asyncio.sleep(LINGER_EVERY)
+
+
 def answer(order: Order, admission: permitd.Admission[Any]) -> str:
-    """Runs any handler but stream."""
+    """Runs a handler that does not stream."""
     if order["handler"] == "hold":
         list(pieces(order))
     return finish(order, admission)
 
 
 async def answer_async(order: Order, admission: permitd.Admission[Any]) -> str:
-    if order["handler"] == "hold":
+    if order["handler"] in ("hold", "overdue"):
         async for _ in pieces_async(order):
             pass
     return finish(order, admission)
 
 
 def finish(order: Order, admission: permitd.Admission[Any]) -> str:
-    if "settle" in order:
+    if order.get("by_lease"):
+        admission.lease.settle(**order["settle"])
+    elif "settle" in order:
         admission.settle(order["settle"])
     return checked(order["handler"], "ok")
 
@@ -124,6 +165,8 @@ def pieces(order: Order) -> Iterator[str]:
 
 async def pieces_async(order: Order) -> AsyncIterator[str]:
     lines, gate = await asyncio.open_connection(*order["gate"].split(":"))
+    if order["handler"] == "overdue":
+        order["time_out"]()
     try:
         async for line in lines:
             yield checked(line.decode().strip(), line.decode())

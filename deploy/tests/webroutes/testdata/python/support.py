@@ -9,6 +9,8 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any
 
+import permitd
+
 PATIENCE = 60
 
 
@@ -31,6 +33,33 @@ def await_equal(read: Callable[[], object], want: object) -> None:
 
 async def await_equal_async(read: Callable[[], object], want: object) -> None:
     await asyncio.to_thread(await_equal, read, want)
+
+
+def in_request(work):
+    """Runs work as the route of a request, and returns its result once the response has ended."""
+    results = []
+
+    def application(environ, start_response):
+        results.append(work())
+        start_response("200 OK", [])
+        return []
+
+    list(permitd.WSGIMiddleware(application)({"REQUEST_METHOD": "GET"}, lambda *_: None))
+    return results[0]
+
+
+def left(limiter, name):
+    """Returns anna's balances once her lease has ended."""
+    await_equal(lambda: in_use(f"{name}/anna"), 0)
+    return {budget: balance.remaining for budget, balance in limiter.balances("anna").items()}
+
+
+def status_of(admit):
+    try:
+        admit()
+    except permitd.Refused as refused:
+        return refused.status, sorted(refused.headers)
+    return 200
 
 
 def assert_refusal(response: Any) -> None:
@@ -64,3 +93,12 @@ class ASGICall:
     async def body(self) -> bytes:
         await asyncio.wait_for(self.task, PATIENCE)
         return b"".join(message.get("body", b"") for message in self.sent)
+
+
+class StalledCall(ASGICall):
+    """A caller that reads no further than the first piece."""
+
+    async def send(self, message: dict[str, Any]) -> None:
+        await super().send(message)
+        if message.get("body"):
+            await asyncio.Event().wait()

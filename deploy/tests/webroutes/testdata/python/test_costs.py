@@ -12,34 +12,7 @@ import permitd
 import pytest
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
-from support import await_equal, in_use
-
-
-def in_request(work):
-    """Runs work as the route of a request, and returns its result once the response has ended."""
-    results = []
-
-    def application(environ, start_response):
-        results.append(work())
-        start_response("200 OK", [])
-        return []
-
-    list(permitd.WSGIMiddleware(application)({"REQUEST_METHOD": "GET"}, lambda *_: None))
-    return results[0]
-
-
-def left(limiter, name):
-    """Returns anna's balances once her lease has ended."""
-    await_equal(lambda: in_use(f"{name}/anna"), 0)
-    return {budget: balance.remaining for budget, balance in limiter.balances("anna").items()}
-
-
-def status_of(admit):
-    try:
-        admit()
-    except permitd.Refused as refused:
-        return refused.status, sorted(refused.headers)
-    return 200
+from support import await_equal, in_request, in_use, left, status_of
 
 
 @pytest.fixture
@@ -145,6 +118,33 @@ def test_the_tasks_of_a_request_and_a_mounted_application_share_its_permit(chats
     with TestClient(outer) as client:
         assert client.get("/").json() == [0]
         assert left(chats, "chat") == {"requests": 7, "requests2": 47}
+
+
+def test_the_lease_of_a_later_call_shows_the_permit_and_settles_its_own_cost(chats):
+    def route():
+        first, later = chats.admit("anna", cost=2).lease, chats.admit("anna", cost=7).lease
+        later.settle(requests=1)
+        assert (later.slots, later.fence, in_use("chat/anna")) == ([0], first.fence, 1)
+
+        subprocess.run(["permitd", "revoke", "--yes", "chat/anna", first.id], check=True)
+        await_equal(lambda: later.lost and later.lost.reason, "revoked")
+        with pytest.raises(permitd.LostError):
+            later.check()
+
+    with pytest.raises(permitd.LostError):
+        in_request(route)
+    assert left(chats, "chat") == {"requests": 7, "requests2": 47}
+
+
+@pytest.mark.parametrize("permitd_definitions", [{"templates": {"chat/*": {"limit": 5}}}])
+@pytest.mark.parametrize(("call", "warning"), [({}, "limits no rate"), ({"cost": 1}, "there are no budgets")])
+def test_the_warning_of_a_limiter_without_a_budget_is_logged_once(permitd_client, caplog, call, warning):
+    chats = permitd.Limiter(permitd_client, "chat")
+
+    for user in "anna", "ben", "anna":
+        in_request(lambda user=user: chats.admit(user, **call))
+
+    await_equal(lambda: sum(warning in text for text in caplog.messages), 1)
 
 
 def test_two_tasks_of_a_request_do_not_count_on_the_same_balance(chats):

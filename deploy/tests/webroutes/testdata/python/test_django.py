@@ -13,7 +13,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.test import AsyncClient, Client, override_settings
 from django.urls import path
 from django.utils.decorators import async_only_middleware
-from support import PATIENCE, ASGICall, assert_refusal, await_equal, await_equal_async, in_use
+from support import PATIENCE, ASGICall, StalledCall, assert_refusal, await_equal, await_equal_async, in_use, left
 
 MIDDLEWARE = ["permitd.DjangoMiddleware"]
 settings.configure(ALLOWED_HOSTS=["*"], MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF=__name__)
@@ -22,7 +22,9 @@ django.setup()
 # As in an application, the limiters are older than each test's server.
 exports = permitd.Limiter(permitd.Client(), "export", concurrency=1, rate="2/h")
 async_exports = permitd.AsyncLimiter(permitd.AsyncClient(), "export", concurrency=1, rate="2/h")
+chats = permitd.Limiter(permitd.Client(), "chat", concurrency=1, rate="1000/365d")
 has_started, may_end = threading.Event(), threading.Event()
+unsettled = []
 
 
 @pytest.fixture(autouse=True)
@@ -58,7 +60,22 @@ async def forgetting(request):
     return HttpResponse("ok")
 
 
-urlpatterns = [path(view.__name__, view) for view in (plain, slow, stream, awaiting, forgetting)]
+def chat(request):
+    unsettled.append(chats.admit("anna", cost=800))
+    return StreamingHttpResponse(iter(["hello", "world"]))
+
+
+async def async_chat(request):
+    async def words():
+        yield "hello"
+
+    unsettled.append(await asyncio.to_thread(chats.admit, "anna", cost=800))
+    if request.method == "GET":
+        await asyncio.Event().wait()
+    return StreamingHttpResponse(words())
+
+
+urlpatterns = [path(view.__name__, view) for view in (plain, slow, stream, awaiting, forgetting, chat, async_chat)]
 
 
 @async_only_middleware
@@ -242,3 +259,31 @@ def test_a_response_that_cannot_be_sent_releases(url):
         await await_equal_async(in_use_after_collection, 0)
 
     asyncio.run(main())
+
+
+def assert_a_late_settle_counts():
+    assert left(chats, "chat") == {"requests": 200}
+    unsettled.pop().settle(100)
+    await_equal(lambda: left(chats, "chat"), {"requests": 900})
+
+
+def test_a_stream_that_wsgi_closes_early_can_be_settled_afterwards():
+    response = Client().get("/chat")
+    assert next(response.streaming_content) == b"hello"
+
+    response.close()
+
+    assert_a_late_settle_counts()
+
+
+@pytest.mark.parametrize(("method", "messages"), [("GET", 0), ("POST", 2)], ids=["in the view", "in the body"])
+def test_a_hang_up_under_asgi_can_be_settled_afterwards(method, messages, without_collector):
+    async def main():
+        call = StalledCall(ASGIHandler(), "/async_chat", method=method)
+        await await_equal_async(lambda: (len(unsettled), len(call.sent)), (1, messages))
+        call.leave()
+        await call.body()
+
+    asyncio.run(main())
+
+    assert_a_late_settle_counts()
