@@ -268,7 +268,7 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 	const oldProgram, newProgram = "acquire db --limit 5 --ttl 1h --wait 0", "acquire db --limit 3 --ttl 1h --wait 0"
 	s.expectOutput(oldProgram)
 	refused := permitd(t, "", append(strings.Fields(newProgram), "--url", s.url)...)
-	expectContains(t, "the error", refused.stderr, "must resize the semaphore, as ")
+	expectContains(t, "the error", refused.stderr, "must resize the semaphore or")
 
 	s.expectExit(0, "", "resize db 3", "skip the resize if the callers will name 3")
 	s.expectOutput(oldProgram)
@@ -276,6 +276,24 @@ func TestAResizeIsTheWayOutOfALimitMismatch(t *testing.T) {
 	s.expectOutput(newProgram)
 
 	s.expectOutput("get db", "limit        3\n", "in_use       3\n", "defined_by   its callers\n")
+}
+
+// The same deployment has a name for each customer, which nobody could resize one by one.
+func TestATemplateIsTheWayOutOfALimitMismatchOnManyNames(t *testing.T) {
+	s := newShell(t)
+	const oldProgram, newProgram = " --limit 5 --ttl 1h --wait 0", " --limit 3 --ttl 1h --wait 0"
+	s.expectOutput("acquire convert/acme" + oldProgram)
+	s.expectOutput("acquire convert/beta" + oldProgram)
+	refused := permitd(t, "", strings.Fields("acquire convert/acme"+newProgram+" --url "+s.url)...)
+	expectContains(t, "the error", refused.stderr, "with a name for each customer, put a template, as ")
+
+	s.expectOutput("template put convert/* 3")
+
+	for _, name := range []string{"convert/acme", "convert/beta"} {
+		s.expectOutput("acquire " + name + newProgram)
+		s.expectOutput("acquire " + name + oldProgram)
+		s.expectOutput("get "+name, "limit        3\n", "in_use       3\n")
+	}
 }
 
 // Callers have named the limit 1 and a rate for db. The last command of each case is checked.
