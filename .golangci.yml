@@ -23,6 +23,7 @@ linters:
         - (*github.com/permitd/permitd/server/client.Lease).Settle
         - (*github.com/permitd/permitd/server/client.Lease).Backoff
         - (*github.com/permitd/permitd/server/client.Lease).RelayBackoff
+        - (*github.com/permitd/permitd/server/client.Lease).RelayQuotaBackoff
     errorlint:
       comparison: false # sentinels that are not wrapped are compared
       asserts: false

@@ -20,6 +20,9 @@ func TestAnExhaustedQuotaStartsABackoffUnlessThatWouldStopOtherKeys(t *testing.T
 	c := permitdtest.Start(t).Client
 	_, err := c.PutTemplate(t.Context(), "*", client.Definition{Limit: 5, BackoffMax: "1h"}, 0)
 	testenv.NoError(t, err)
+	rate := &client.Limits{Budgets: map[string]client.Budget{"requests": {Rate: "100/s"}}}
+	_, err = c.PutTemplate(t.Context(), "only a rate*", client.Definition{Limits: rate}, 0)
+	testenv.NoError(t, err)
 	sent := time.Date(2024, 1, 1, 10, 0, 0, 0, time.UTC) // The backend's clock differs from ours.
 	const wait = 20 * time.Minute
 	quota := func(remaining string, reset int64) http.Header {
@@ -43,6 +46,11 @@ func TestAnExhaustedQuotaStartsABackoffUnlessThatWouldStopOtherKeys(t *testing.T
 		"a reset that is a delay": {status: 429, header: quota("0", 1200)},
 		"several keys":            {status: 403, header: exhausted, config: secret},
 		"an overload hold":        {status: 403, header: exhausted, config: middleware.Config{OverloadHold: time.Millisecond}},
+
+		"only a rate, 403 with Retry-After": {status: 403, header: http.Header{"Retry-After": {"1200"}}},
+		"only a rate, 403 with a reset":     {status: 403, header: exhausted},
+		"only a rate, 429 with a reset":     {status: 429, header: exhausted},
+		"only a rate, 429 with Retry-After": {status: 429, header: http.Header{"Retry-After": {"1200"}}, want: time.Minute},
 	} {
 		cfg := test.config
 		cfg.Client, cfg.Semaphore, cfg.Log = c, name, slog.New(slog.DiscardHandler)

@@ -95,15 +95,61 @@ func TestAProxysBackoffClosesNoPlainLimit(t *testing.T) {
 
 				proxy.expect(http.StatusTooManyRequests, "GET /", "")
 
-				backoff := testenv.Await(t, "the backoff after the release", func() (float64, bool) {
-					got := s.expect(http.StatusOK, "GET /v1/semaphores/"+semaphore, "")
-					return got.number("status.backoff_ms"), got.text("status.in_use") == "0"
-				})
-				if (backoff > 0) != want {
+				if backoff := backoffAfterRelease(s, semaphore); (backoff > 0) != want {
 					t.Errorf("%s: got a backoff of %v ms, want one: %v", semaphore, backoff, want)
 				}
 				process.Kill()
 			}
 		})
 	}
+}
+
+// The upstream reports an exhausted quota. That closes a semaphore with backoff_max, but only if both the proxy's server
+// and the leader know the field for it. It never closes a plain rate, and the release always succeeds.
+func TestAnExhaustedQuotaStartsABackoffOnlyIfTheServersKnowItsField(t *testing.T) {
+	t.Parallel()
+	old := released.Last.NeedProgram(t)
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusForbidden)
+		_, _ = w.Write([]byte("{}")) // The test sees a missing body.
+	}))
+	t.Cleanup(upstream.Close)
+	for name, c := range map[string]struct {
+		leader, follower string
+		backsOff         bool
+	}{
+		"the last release's follower": {current, old, false},
+		"the last release's leader":   {old, current, false},
+		"today":                       {current, current, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			data := newStore(t, "redis")
+			leader := start(t, c.leader, data.flags()...)
+			run(t, 0, c.leader, "create", "rate", "--rate", "100/s", "--url", leader.url)
+			run(t, 0, c.leader, "create", "expecting", "1", "--backoff-max", "1h", "--url", leader.url)
+			follower := start(t, c.follower, data.flags()...)
+			for semaphore, want := range map[string]bool{"rate": false, "expecting": c.backsOff} {
+				process := launch.Start(t, exec.Command(current, "proxy", semaphore,
+					"--listen", "127.0.0.1:0", "--upstream", upstream.URL, "--url", follower.url))
+				proxy := &server{t: t, url: process.AwaitLog(`proxy on (http://[\d.:]+)`)}
+
+				proxy.expect(http.StatusForbidden, "GET /", "")
+
+				if backoff := backoffAfterRelease(leader, semaphore); (backoff > 0) != want {
+					t.Errorf("%s: got a backoff of %v ms, want one: %v", semaphore, backoff, want)
+				}
+				process.Kill()
+			}
+		})
+	}
+}
+
+// backoffAfterRelease waits until a semaphore has no holder, and returns the milliseconds that are left of its backoff.
+func backoffAfterRelease(s *server, semaphore string) float64 {
+	return testenv.Await(s.t, "the backoff after the release", func() (float64, bool) {
+		got := s.expect(http.StatusOK, "GET /v1/semaphores/"+semaphore, "")
+		return got.number("status.backoff_ms"), got.text("status.in_use") == "0"
+	})
 }
