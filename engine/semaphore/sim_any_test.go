@@ -64,7 +64,7 @@ func (m *model) queue() (queue []*modelRequest) {
 // mayLeaveOut reports whether the manual allows the name of w to refuse r, now or earlier in its wait.
 func (m *model) mayLeaveOut(r *modelRequest, w Want) bool {
 	b := m.books[w.Semaphore]
-	return r.leftOut[b.name] || !b.declared || b.MaxWaiters > 0 || m.unservable(r.at(b.name))
+	return r.leftOut[b.name] || !b.declared || m.unservable(r.at(b.name))
 }
 
 // followLeftOutNames takes the names from each request with Any at which it no longer waits, and checks that each had a

@@ -328,6 +328,9 @@ func (m *model) reserveIfPromoted(r *modelRequest) {
 // mayFail reports whether the manual allows this error for r.
 func (m *model) mayFail(r *modelRequest, err error) bool {
 	switch {
+	case r.Any && errors.Is(err, ErrTooManyWaiters): // All its queues are full, or another tenant has displaced it.
+		return m.anySemaphore(r, func(_ Want, b *book) bool { return b.MaxWaiters > 0 && b.ShareBy != "" }) ||
+			!m.anySemaphore(r, func(w Want, b *book) bool { return b.MaxWaiters == 0 && !m.mayLeaveOut(r, w) })
 	case r.Any && !errors.Is(err, ErrSuperseded):
 		return !slices.ContainsFunc(r.Wants, func(w Want) bool { return !m.mayLeaveOut(r, w) })
 	case errors.Is(err, ErrSuperseded):

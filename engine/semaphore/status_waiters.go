@@ -69,8 +69,8 @@ func (s *State) WaitersAfter(now time.Duration, name string, after WaiterInfo, c
 func (s *State) describeWaiter(sem *semaphore, r *request) WaiterInfo {
 	info := WaiterInfo{
 		ID:        r.id,
-		Holder:    r.lease.Holder,
-		Priority:  r.waiter.priority,
+		Holder:    r.original().lease.Holder,
+		Priority:  int(r.waiter.priority),
 		Waited:    s.now - r.arrival,
 		Away:      r.state == statePlaceKept,
 		StaysFor:  r.waiter.stay,
