@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 
 	"github.com/permitd/permitd/server/client"
@@ -44,15 +45,24 @@ type part struct {
 	namedTokens atomic.Bool
 }
 
+// addPart adds a part for a user of l, unless the admission has one.
 func (a *Admission) addPart(l *Limiter, user string, call Call) error {
 	semaphore, err := l.semaphoreOf(user)
-	if err == nil {
-		a.parts = append(a.parts, &part{limiter: l, semaphore: semaphore, call: call})
+	p := &part{limiter: l, semaphore: semaphore, call: call}
+	if err == nil && !slices.ContainsFunc(a.parts, p.hasSameUser) {
+		a.parts = append(a.parts, p)
 	}
 	return err
 }
 
+// hasSameUser reports whether p and q are for the same user of the same limiter.
+func (p *part) hasSameUser(q *part) bool {
+	return p.semaphore == q.semaphore && p.limiter.client == q.limiter.client
+}
+
 func (p *part) hasConcurrency() bool { return p.limiter.options.Concurrency > 0 }
+
+func (p *part) takesPermit() bool { return p.hasConcurrency() && p.outer == nil }
 
 func (p *part) isEstimate() bool { return p.call.Cost != nil || p.call.Costs != nil }
 
@@ -76,16 +86,13 @@ func (a *Admission) ask(p *part) (err error) {
 	}
 	p.rate = request.Rate
 	p.costs = request.Cost
-	p.base = a.findEarlier(p, func(e *Admission, _ *part) bool { return a.byHandler && e.byHandler && e != a })
+	p.base = a.findEarlier(p, func(e *Admission, _ *part) bool { return a.byHandler && e.byHandler })
 	p.holders.Store(1)
 	outer := a.joinPermit(p)
 	if p.takesLease() {
 		p.outer = outer
 	} else if outer != nil {
 		defer outer.leave()
-	}
-	if outer != nil && outer.lease == nil { // The request was let through during an outage.
-		return nil
 	}
 
 	ctx := a.ctx
@@ -111,7 +118,7 @@ func (a *Admission) joinPermit(p *part) *part {
 
 func (p *part) newMessage(outer *part) *callopt.Limiter {
 	message := &callopt.Limiter{}
-	if outer != nil {
+	if outer != nil && outer.lease != nil {
 		message.Within = outer.lease.ID
 	}
 	if p.base != nil {
@@ -126,7 +133,6 @@ func (a *Admission) acquire(ctx context.Context, p *part, request client.Request
 	l := p.limiter
 	request.Limit = l.options.Concurrency
 	request.PerUser = true
-	takesPermit := p.hasConcurrency() && p.outer == nil
 
 	// A caller that leaves ends the wait. It does not end the lease, whose context derives from asking.
 	asking, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -140,7 +146,7 @@ func (a *Admission) acquire(ctx context.Context, p *part, request client.Request
 		return context.Cause(ctx)
 	}
 	if err != nil {
-		if err = l.unlessFailingOpen(err); err == nil && takesPermit {
+		if err = l.unlessFailingOpen(err); err == nil && p.takesPermit() {
 			p.freeLocal, err = l.awaitLocalPermit(p.semaphore)
 		}
 		return err
@@ -149,10 +155,14 @@ func (a *Admission) acquire(ctx context.Context, p *part, request client.Request
 		return errOutage
 	}
 
+	if p.outer != nil && p.outer.lease == nil { // The request has passed in an outage, and gets its permit only now.
+		p.outer.leave()
+		p.outer = nil
+	}
 	if p.outer != nil {
 		p.onLoss(cancel)
 	}
-	if !takesPermit { // The lease only carries the cost, so its loss cuts nothing off.
+	if !p.takesPermit() { // The lease only carries the cost, so its loss cuts nothing off.
 		return nil
 	}
 	if l.options.FailOpen { // Otherwise an outage would double the user's concurrency.

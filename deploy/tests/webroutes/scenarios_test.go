@@ -85,6 +85,9 @@ var accountScenarios = []scenario{
 	{name: "several limiters are paid all or none", run: payAllOrNone},
 	{name: "a failure of one limiter refunds the others", run: refundAfterFailures},
 	{name: "each of several limiters has its permit", run: holdEachPermit},
+	{name: "a user that a call names twice pays once", run: payOnceIfNamedTwice},
+	{name: "the latest plan of a request stays in force", run: keepTheLatestPlan},
+	{name: "a request from an outage pays once the server is back", run: payAfterAnOutage},
 }
 
 const (

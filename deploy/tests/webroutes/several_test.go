@@ -5,6 +5,9 @@ package webroutes
 import (
 	"maps"
 	"net/http"
+
+	"github.com/permitd/permitd/engine/testenv"
+	"github.com/permitd/permitd/server/client"
 )
 
 // siteOf returns the site as it is for the limiter of a meeting.
@@ -80,6 +83,52 @@ func settleALaterLease(s *site) {
 			s.wantLeftAfterRelease(user, want)
 		}
 	}
+
+	if s.framework.hasMiddleware { // The first middleware has only a rate, and so no lease.
+		s.useLimiter(options{Rate: thousand})
+		o := s.costing("anna", 500)
+		o.Earlier, o.ByLease, o.Settle = []meeting{{User: "anna"}}, true, requestsOf(100)
+		s.send(1, o).want(http.StatusOK)
+		s.wantLeftAfterRelease("anna", 1000-100)
+	}
+}
+
+// The second of three admissions names a plan. The third must not bring the limiter's own rate back.
+func keepTheLatestPlan(s *site) {
+	s.options = options{Rate: thousand, Concurrency: 1}
+	o := s.order("anna")
+	o.Earlier, o.Explicit = []meeting{{User: "anna"}, {User: "anna", Call: options{Rate: "5000/365d"}}}, true
+
+	s.wantHeader(s.send(1, o).want(http.StatusOK), "RateLimit-Policy", `"requests";q=5000;`)
+}
+
+// A long request, such as an agent's, begins in an outage. A paused limiter keeps it from its further admissions until
+// the server is back. The first of those takes the user's only permit, and the second is within that.
+func payAfterAnOutage(s *site) {
+	s.options = options{Rate: thousand, Concurrency: 1, FailOpen: true}
+	delay := s.otherLimiter("anna", 0, nil)
+	delay.Options.FailOpen, delay.Options.Wait = false, "10m"
+	data := s.TempDir()
+	start := func() {
+		s.server.Start(permitdProgram, "serve", "--data", data)
+		s.server.AwaitReady()
+	}
+	start()
+	s.siteOf(delay).putTemplate(client.Definition{Limit: 1, Paused: true})
+	s.server.Kill()
+	o := s.costing("anna", 500)
+	o.Earlier, o.Later = []meeting{{User: "anna"}, delay}, []meeting{{User: "anna", Call: options{Cost: 300}}}
+	o.Explicit, o.Settle = true, 100
+
+	request := s.send(1, o)
+	s.awaitWarning(1, "fails open")
+	start()
+	s.awaitWarning(1, "available again")
+	_, err := s.operator.PatchTemplate(s.Context(), delay.Limiter+"/*", map[string]any{"paused": false})
+	testenv.NoError(s, err)
+
+	request.want(http.StatusOK)
+	s.wantLeftAfterRelease("anna", 1000-100-300)
 }
 
 // Each member has a budget, and so has the company.
@@ -106,6 +155,19 @@ func payAllOrNone(s *site) {
 		planned.Call.Rate, planned.Also = "10/365d", []meeting{company}
 		s.wantHeader(s.send(1, planned).want(http.StatusOK), "RateLimit-Policy", `"requests";q=10;`)
 		s.siteOf(company).wantLeftAfterRelease("acme", 299)
+	}
+}
+
+// Each member's chats count for the team's owner too, and here the owner herself chats.
+func payOnceIfNamedTwice(s *site) {
+	for concurrency := range 2 {
+		s.useLimiter(options{Rate: thousand, Concurrency: concurrency})
+		chat := s.costing("anna", 800)
+		chat.Also, chat.Settle = []meeting{{User: "anna"}}, 100
+
+		s.send(1, chat).want(http.StatusOK)
+
+		s.wantLeftAfterRelease("anna", 900)
 	}
 }
 

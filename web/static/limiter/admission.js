@@ -49,7 +49,7 @@ async function payAllOrNone(charges, exchange, earlier) {
   const paid = []
   try {
     for (const charge of charges) {
-      const outer = [...exchange.charges, ...paid]
+      const outer = exchange.charges
         .findLast(other => other.semaphore === charge.semaphore && !other.permit?.signal.aborted)
       await charge.pay(exchange.response, baseOf(charge, earlier), outer)
       paid.push(charge)

@@ -67,9 +67,9 @@ export class Charge {
     return this.call.takesLease && Object.keys(this.call.costs).length > 0
   }
 
-  /** The program sees the request's permit. But if that is an earlier charge's lease, settle must not correct it. */
+  /** The program sees the request's permit, whose settle must correct this charge and its base, and no other. */
   get shownLease() {
-    if (!this.permit || this.permit === this.lease) return this.permit
+    if (!this.permit || this.permit === this.lease && !this.#base) return this.permit
     const settle = (/** @type {Amounts} */ used) => this.correct(this.checked(used))
     return new Proxy(this.permit, {get: (lease, name) => name === "settle" ? settle : Reflect.get(lease, name)})
   }
@@ -135,7 +135,7 @@ export class Charge {
     }
     // A cost of 1 may only be there to take a lease, and then the program must outlive the removal of a budget.
     const hasWeight = Object.values(costs).some(amount => amount > 1)
-    const paid = Object.keys({...costs, ...this.#paid})
+    const paid = Object.keys(this.#paid)
     if (!hasWeight || paid.some(name => name in amounts)) return amounts
     throw new TypeError(`settle names none of the costs that the call has paid, which are ${paid.join(", ")}`)
   }

@@ -46,6 +46,8 @@ class Permit:
     has_own_rate: bool
     # first is the earlier admission whose permit this one shares, or None if this one has the permit.
     first: Permit | None = None
+    # rate is that of the latest admission that shares this permit, or None if that had no rate.
+    rate: str | None = None
     # is_admitted says that all limiters of the call have agreed, so that later admissions can rely on this permit.
     is_admitted: bool = False
     # lease stays None for a consume, and if the request has passed in an outage.
@@ -59,17 +61,15 @@ class Permit:
 
     async def take(self, response: Response) -> None:
         """Pays the cost, and takes the lease if the call is an acquire. Raises Refused."""
-        if self.first:
-            if not self.first.lease:  # The request was let through during an outage.
-                return
+        if self.first and self.first.lease:
             self.asked.message["limiter"] = {"within": self.first.lease.id}
-            if not self.has_own_rate and "rate" in self.first.asked.message:  # The user's plan must stay in force.
-                self.asked.message["rate"] = self.first.asked.message["rate"]
+        if self.first and self.first.rate and not self.has_own_rate:  # The user's plan must stay in force.
+            self.asked.message["rate"] = self.first.rate
         granted = await self.backend.ask(self.channel, self.asked, response)
         self.asked = granted or self.asked
         if granted and granted.type == "acquire":
             self.lease = self.lease_type(self.channel, granted)
-            if self.lease.permits[0].weight:  # The server ignores `within` if the first lease has ended.
+            if self.lease.permits[0].weight:  # The first admission has passed in an outage, or its lease has ended.
                 self.first = None
             elif self.first and self.first.lease:
                 self.lease._show_permit_of(self.first.lease)
@@ -99,7 +99,7 @@ class Permit:
     def report_for(self, used: int | Amounts) -> Amounts:
         """Returns what the lease must report for the argument of settle. Raises TypeError if it would miss."""
         named: Mapping[str, Any] = self.asked.message.get("cost") or {}
-        paid = self.asked.grant.get("paid", {}) | named
+        paid = self.asked.grant.get("paid", {})
         if isinstance(used, int):
             if len(named) > 1:
                 raise TypeError(f"the call has the costs {' and '.join(named)}, so settle needs amounts by name")

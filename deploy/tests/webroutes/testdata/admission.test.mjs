@@ -175,14 +175,6 @@ test("a caller that leaves while it waits for a limiter in also pays nothing", a
   assert.deepEqual(await remainingAtEach([members]), [1000])
 })
 
-test("a limiter that also names again does not wait for its own permit", async t => {
-  const [limiter] = newLimiters(t, limited)
-
-  await limiter.respond("anna", {request: newRequest(), also: [[limiter, "anna"]]}, empty)
-
-  assert.deepEqual(await remainingAtEach([limiter]), [998])
-})
-
 test("a settle that does not fit one limiter of also corrects none", async t => {
   const [members, companies] = newLimiters(t, thousand, thousand)
   await addTokens(members)

@@ -143,7 +143,6 @@ def test_a_mistake_is_found_before_anything_is_asked(members, companies):
             ({"company": "anna"}, "must map limiters to users"),
             ({permitd.AsyncLimiter(permitd.AsyncClient(), "company"): "anna"}, "cannot mix"),
             ({companies: None}, "None"),
-            ({companies: "anna", members: "anna"}, "has already"),
         ]:
             with pytest.raises((TypeError, ValueError), match=message):
                 members.admit("anna", also=also)
