@@ -73,3 +73,13 @@ func TestAPoolLosesItsNamesWithALimitOrANull(t *testing.T) {
 		mustEnter(t, "import "+testenv.TempFile(t, mustRun(t, "export")))
 	}
 }
+
+// A script passes the same flags for pools and for plain limits.
+func TestEmptySlotsBesideALimitMeanNoNames(t *testing.T) {
+	t.Parallel()
+	url := serve(t, "--data", inMemory)
+
+	mustRun(t, "create", "plain", "3", "--slots", "", "--url", url)
+
+	expectContains(t, "the semaphore", mustRun(t, "get", "plain", "--json", "--url", url), `"limit": 3,`)
+}

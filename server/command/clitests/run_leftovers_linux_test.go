@@ -137,6 +137,12 @@ var scriptCases = []scriptCase{
 		stopAt: "sleeping", code: 5, want: "working\ncleaned up",
 	},
 	{
+		name: "a stopped tee of the errors",
+		script: `mkfifo pipe; tee result <pipe & exec 2>pipe; echo working >&2; ./await result
+			trap 'echo cleaned up >&2; exit 5' TERM; sh -c 'echo sleeping; exec sleep 1000'`,
+		stopAt: "sleeping", code: 5, probe: "tail -n 1 result", want: "cleaned up",
+	},
+	{
 		name: "a stopped upload", script: `./dump | ./upload`,
 		stopAt: "uploading", code: 143, probe: askUpload, want: "nothing",
 	},
@@ -176,6 +182,20 @@ func TestAScriptFaresAsWithoutRunAfterASuccessAndLeavesNothingOtherwise(t *testi
 			}
 		}
 	}
+}
+
+// run reads a pipe, as under ssh or in CI. A helper that has inherited that pipe is no reader, so it gets the signal.
+func TestAPipeIntoRunMakesNoReader(t *testing.T) {
+	t.Parallel()
+	j := newScript(t, serve(t, "--data", inMemory), "echo | $run db --stop-grace 3m -- sh script >result")
+	j.writeFile("script", "exec 3<&0; ./helper <&3 & ./await helping; exit 3")
+	j.addScriptTools()
+
+	j.start(false)
+	awaitEnd(t, j.Cmd)
+
+	expectEqual(t, "the end of run", j.ProcessState.String(), "exit status 3")
+	expectEqual(t, "the output", readFile(t, filepath.Join(j.Dir, "result")), "helper stopped\n")
 }
 
 // leavesProcesses reports whether processes may outlive run.
