@@ -39,6 +39,8 @@ type part struct {
 	base *part
 	// holders counts the admission, the parts within this one, and hijacked connections. It is 0 after the release.
 	holders atomic.Int32
+	// released says that the admission is no holder any more, and settled that the program has corrected the estimate.
+	released, settled atomic.Bool
 	// freeLocal ends the count of the request in its own process. It is nil if the request is not counted.
 	freeLocal func()
 	// namedTokens says that a settle has named the tokens, which then no longer follow the requests.
@@ -94,6 +96,7 @@ func (a *Admission) ask(p *part) (err error) {
 	} else if outer != nil {
 		defer outer.leave()
 	}
+	a.releaseFinishedSteps(p)
 
 	ctx := a.ctx
 	if p.takesLease() || p.base != nil || outer != nil {
@@ -184,6 +187,13 @@ func (p *part) join() bool {
 	return false
 }
 
+// release ends the admission's own hold on p. Further calls do nothing.
+func (p *part) release() {
+	if !p.released.Swap(true) {
+		p.leave()
+	}
+}
+
 func (p *part) leave() {
 	if p.holders.Add(-1) != 0 {
 		return
@@ -196,12 +206,6 @@ func (p *part) leave() {
 	}
 	if p.outer != nil { // This comes last, so that the user's next request finds the corrected balances.
 		p.outer.leave()
-	}
-}
-
-func leaveAll(parts []*part) {
-	for _, p := range parts {
-		p.leave()
 	}
 }
 

@@ -73,7 +73,11 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 			p.onLoss(func(error) { _ = conn.Close() })
 		}
 	}
-	held := &heldConn{Conn: conn, leave: sync.OnceFunc(func() { leaveAll(joined) })}
+	held := &heldConn{Conn: conn, leave: sync.OnceFunc(func() {
+		for _, p := range joined {
+			p.leave()
+		}
+	})}
 	// A connection that the program drops without closing it must not keep its permit for ever.
 	runtime.AddCleanup(held, func(leave func()) { leave() }, held.leave)
 	return held, buffers, nil

@@ -77,6 +77,8 @@ var accountScenarios = []scenario{
 	{name: "no user becomes a label", run: hideUsersFromMetrics},
 	{name: "an outage reaches balances, reset and settle", run: answerCallsInAnOutage},
 	{name: "admits behind a permit share one balance", run: checkParallelAdmits},
+	{name: "each step of a loop sees what the earlier steps have used", run: settleEachStep},
+	{name: "a request keeps a bounded number of leases", run: boundLaterLeases},
 	{name: "a fixed cost leaves the settle to the estimate", run: passOverAFixedCost},
 	{name: "the lease of a later admission settles that admission", run: settleALaterLease},
 	{name: "a timeout frees the permit of an estimate", run: settleAfterATimeout},

@@ -5,6 +5,7 @@ package webroutes
 import (
 	"maps"
 	"net/http"
+	"slices"
 
 	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/client"
@@ -36,6 +37,47 @@ func checkParallelAdmits(s *site) {
 	gate.close()
 	first.want(http.StatusOK)
 	s.wantLeftAfterRelease("anna", 1000-800-4)
+}
+
+// looping returns the order for a request that takes its permit, and then admits and settles each of its steps.
+func (s *site) looping(user string, steps int, estimate, used any) order {
+	o := s.costing(user, 0)
+	o.Explicit = true
+	o.Later = slices.Repeat([]meeting{{User: user, Call: options{Cost: estimate}, Settle: used}}, steps)
+	return o
+}
+
+// An agent's estimates are too high for anna, and too low for ben.
+func settleEachStep(s *site) {
+	for concurrency := range 2 {
+		s.useLimiter(options{Rate: thousand, Concurrency: concurrency})
+
+		s.send(1, s.looping("anna", 20, 800, 10)).want(http.StatusOK)
+		s.send(1, s.looping("ben", 20, 10, 300)).want(http.StatusTooManyRequests)
+
+		s.wantLeftAfterRelease("anna", 1000-20*10)
+		s.wantLeftAfterRelease("ben", 1000-4*300)
+	}
+}
+
+// A WebSocket may admit each of its messages for hours, and settle none.
+func boundLaterLeases(s *site) {
+	s.options = options{Rate: thousand, Concurrency: 1}
+	request, gate := s.sendGated(0, s.looping("anna", 130, 1, nil), "hold")
+	gate.awaitHandler()
+
+	leases := 0
+	for _, err := range s.operator.Leases(s.Context(), client.LeaseFilter{Semaphore: s.limiter + "/anna"}) {
+		testenv.NoError(s, err)
+		leases++
+	}
+
+	if leases != 1+100 {
+		s.Errorf("got %d leases, want the permit and the 100 latest", leases)
+	}
+	gate.close()
+	request.want(http.StatusOK)
+	s.wantLeftAfterRelease("anna", 1000-130)
 }
 
 func passOverAFixedCost(s *site) {

@@ -13,6 +13,8 @@ export {admit}
 
 // A refusal waits at most so long for its refunds, which the caller's next request should find.
 const refundTimeMax = 1000
+// A request keeps at most so many leases within one permit, as when a WebSocket admits each message.
+const laterLeasesMax = 100
 
 /**
  * Pays the charges, and gives the response the headers of the first one, or those of a refusal.
@@ -51,6 +53,7 @@ async function payAllOrNone(charges, exchange, earlier) {
     for (const charge of charges) {
       const outer = exchange.charges
         .findLast(other => other.semaphore === charge.semaphore && !other.permit?.signal.aborted)
+      releaseFinishedSteps(exchange, charge.semaphore)
       await charge.pay(exchange.response, baseOf(charge, earlier), outer)
       paid.push(charge)
       if (charges.length > 1 && isClosed(exchange.response)) throw retryLater(429)
@@ -63,6 +66,22 @@ async function payAllOrNone(charges, exchange, earlier) {
     const {call, lease, permit} = charge
     if (call.backend.concurrency && lease && lease === permit) exchange.cutOffAtLossOf(lease)
     if (call.takesLease) exchange.keep(charge)
+  }
+}
+
+/**
+ * Ends the later leases that earlier calls of admit have for a semaphore, if they are settled. So each step of a loop
+ * sees what the steps before it have used. It also ends those beyond laterLeasesMax.
+ * @param {Exchange} exchange
+ * @param {string} semaphore
+ */
+function releaseFinishedSteps(exchange, semaphore) {
+  const later = exchange.charges.filter(charge =>
+    charge.semaphore === semaphore && charge.lease !== charge.permit && !charge.isByMiddleware)
+  for (const [i, charge] of later.entries()) {
+    if (!charge.isSettled && later.length - i < laterLeasesMax) continue
+    exchange.charges.splice(exchange.charges.indexOf(charge), 1)
+    charge.end(false /* wasCutShort */)
   }
 }
 

@@ -39,6 +39,8 @@ export class Charge {
   permit
   /** It says that the program has yet to settle a cost. */
   awaitsSettle = false
+  isSettled = false
+  isByMiddleware = false
   /** @type {string | undefined} */
   #rate
   /** @type {Lease | Consumed | undefined} It is undefined if the limiter has failed open. */
@@ -160,6 +162,7 @@ export class Charge {
     }
     if (!this.#isTooLate) this.lease?.settle(rest)
     this.awaitsSettle = false
+    this.isSettled = true
   }
 
   get #isTooLate() {
