@@ -175,6 +175,21 @@ test("a caller that leaves while it waits for a limiter in also pays nothing", a
   assert.deepEqual(await remainingAtEach([members]), [1000])
 })
 
+test("a caller that leaves while a limiter in also is asked without a wait pays nothing", async t => {
+  const [members, companies] = newLimiters(t, thousand, thousand)
+  const caller = new AbortController()
+  const {acquire} = Permitd.prototype
+  t.mock.method(Permitd.prototype, "acquire", function (semaphore, request) {
+    if (semaphore === `${companies.id}/anna`) caller.abort()
+    return acquire.call(this, semaphore, request)
+  })
+  const options = {request: newRequest({signal: caller.signal}), cost: 800, also: [[companies, "anna"]]}
+
+  assert.equal((await members.respond("anna", options, assert.fail)).status, 429)
+
+  assert.deepEqual(await remainingAtEach([members, companies]), [1000, 1000])
+})
+
 test("a settle that does not fit one limiter of also corrects none", async t => {
   const [members, companies] = newLimiters(t, thousand, thousand)
   await addTokens(members)

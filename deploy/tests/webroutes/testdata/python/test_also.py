@@ -113,6 +113,12 @@ def test_an_outage_of_one_limiter_refunds_the_others(members, unreachable):
     assert left(members, "member") == {"requests": 8000}
 
 
+def test_a_limiter_of_the_same_name_at_other_servers_is_asked_too(members, unreachable):
+    namesake = permitd.Limiter(unreachable, "member", unavailable_after=0.1, **MEMBER)
+
+    assert in_request(lambda: status_of(lambda: members.admit("anna", also={namesake: "anna"}))) == (503, ["Retry-After"])
+
+
 def test_a_limiter_that_fails_open_gives_its_place_back_and_lets_the_others_settle(companies, unreachable):
     members = permitd.Limiter(unreachable, "member", fail_open=True, **MEMBER)
 
