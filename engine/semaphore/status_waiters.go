@@ -122,7 +122,8 @@ type WaiterDetail struct {
 	StandsAside bool
 	// AwaitsRefunds says that the request would stand aside, but refunds of the present holders could still pay it.
 	AwaitsRefunds bool
-	// Elsewhere describes a request with Acquire.Any at each of its Alternatives.
+	// Elsewhere describes the request at each of its Alternatives, or else at each other semaphore of Wants that holds
+	// it back too.
 	Elsewhere []WaiterDetail
 	// Unlimited says that requests have added a limit to BlockedAt, and that it does not bind this one.
 	Unlimited bool
@@ -138,20 +139,25 @@ func (s *State) Waiter(now time.Duration, id string) (w WaiterDetail, ok bool) {
 	}
 	c := r.waiter.choice
 	if c == nil {
-		return s.describeWaiterInDetail(r), true
+		w = s.describeWaiterInDetail(r.blockedAt(), r)
+		for _, sem := range r.semaphores {
+			if sem != r.blockedAt() && s.shortageCause(sem, r) != "" {
+				w.Elsewhere = append(w.Elsewhere, s.describeWaiterInDetail(sem, r))
+			}
+		}
+		return w, true
 	}
 	best := s.mostPromising(c)
-	w = s.describeWaiterInDetail(best)
+	w = s.describeWaiterInDetail(best.semaphores[0], best)
 	for _, m := range c.members {
 		if m != best {
-			w.Elsewhere = append(w.Elsewhere, s.describeWaiterInDetail(m))
+			w.Elsewhere = append(w.Elsewhere, s.describeWaiterInDetail(m.semaphores[0], m))
 		}
 	}
 	return w, true
 }
 
-func (s *State) describeWaiterInDetail(r *request) WaiterDetail {
-	sem := r.blockedAt()
+func (s *State) describeWaiterInDetail(sem *semaphore, r *request) WaiterDetail {
 	w := WaiterDetail{
 		WaiterInfo:  s.describeWaiter(sem, r),
 		Obstacle:    s.obstacle(sem, r),
@@ -162,6 +168,7 @@ func (s *State) describeWaiterInDetail(r *request) WaiterDetail {
 
 		AwaitsRefunds: sem.firstCandidate() == r && s.forecastRecall(sem, r) > 0 && !s.shouldStepAside(sem, r),
 	}
+	w.BlockedAt = sem.name
 	if first := sem.predecessor(r); first != nil {
 		w.Behind = first.id
 	}

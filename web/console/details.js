@@ -23,12 +23,13 @@ function Explanation({waiter, name}) {
   useAnswer(async () => setAnswer(await api("GET", `why?q=${id}`).catch(error => ({error: error.message}))), 2000, id)
   if (!answer) return html`<p>Asking the server…</p>`
   if (answer.error) return html`<p class="refused" role="alert"><${Icon} of="bad" />${answer.error}</p>`
-  const [found] = answer.items
-  if (!found) return html`<p>${withCode(answer.note ?? "")}</p>`
+  if (!answer.items.length) return html`<p>${withCode(answer.note ?? "")}</p>`
+  const isHere = (/** @type {any} */ item) => Number(item.steps[0].semaphore === name) // each name of the request has an item
   return html`<div class="why">
+    ${answer.items.toSorted((/** @type {any} */ a, /** @type {any} */ b) => isHere(b) - isHere(a)).map((/** @type {any} */ found) => html`
     ${found.steps.map((/** @type {any} */ step) => html`<p key=${step.id}>${withCode(step.text)}</p>`)}
     <dl>${found.actions.map((/** @type {any} */ action) => html`<dt>${action.text}:</dt><dd><code>${action.command}</code>
-      <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>
+      <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>`)}
     ${answer.note && html`<p>${withCode(answer.note)}</p>`}
     <p>The request's id is <span class="mono">${id}</span>.</p>
     ${may("operate") && html`<p><button type="button" class="link" onClick=${() => promote({...waiter, id}, name)}>Move this request to the front…</button></p>

@@ -270,8 +270,22 @@ func (s *scene) follow(actions []Action) error {
 }
 
 // obstacle says what keeps a request waiting; "" if it does not wait.
-func (s *scene) obstacle(id string) string {
-	w, waits := s.state.Waiter(s.now, id)
+func (s *scene) obstacle(id string) string { return s.obstacleAt(id, "") }
+
+// waiterAt describes a request at the named semaphore if that holds it back, and otherwise where it is blocked.
+func (s *scene) waiterAt(id, name string) (w semaphore.WaiterDetail, waits bool) {
+	w, waits = s.state.Waiter(s.now, id)
+	for _, other := range w.Elsewhere {
+		if other.BlockedAt == name {
+			return other, waits
+		}
+	}
+	return w, waits
+}
+
+// obstacleAt is obstacle for the result of waiterAt.
+func (s *scene) obstacleAt(id, name string) string {
+	w, waits := s.waiterAt(id, name)
 	behind, _ := s.state.Waiter(s.now, w.Behind)
 	claimant, _ := s.state.Waiter(s.now, w.ReservedFor)
 	if !waits {
@@ -349,9 +363,10 @@ func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 		}
 		s := build()
 		actions := s.actionsOfFirstStep(e)
-		before := s.obstacle(id)
+		name := e.Steps[0].Semaphore
+		before := s.obstacleAt(id, name)
 		s.advanceWithPolls(3 * time.Second)
-		if len(actions) == 0 || s.obstacle(id) != before {
+		if len(actions) == 0 || s.obstacleAt(id, name) != before {
 			return nil // time alone has changed the scene
 		}
 		for _, a := range actions {
@@ -372,10 +387,9 @@ func TestTheCommandsOfAStepRemoveItsObstacleAndChangeNothingElse(t *testing.T) {
 			// A superseding request is passed over until the holder has stopped, and may then take the permits first.
 			return nil
 		}
-		w, waits := s.state.Waiter(s.now, id)
-		stillFull := actions[0].Kind == "revoke_lease" && w.BlockedAt == e.Steps[0].Semaphore &&
-			w.Obstacle.Cause == e.Steps[0].Cause
-		if waits && !w.Away && (stillFull || s.obstacle(id) == before) {
+		w, waits := s.waiterAt(id, name)
+		stillFull := actions[0].Kind == "revoke_lease" && w.BlockedAt == name && w.Obstacle.Cause == e.Steps[0].Cause
+		if waits && !w.Away && (stillFull || s.obstacleAt(id, name) == before) {
 			return fmt.Errorf("in vain: afterwards, %safter the advice", textOf(s.why(id)))
 		}
 		return nil

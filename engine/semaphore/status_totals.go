@@ -1,0 +1,86 @@
+package semaphore
+
+import (
+	"hash/maphash"
+	"maps"
+)
+
+// A request with several names is in the queue of each, but is one request in a total. Totals are made for any set of
+// semaphores, such as a template's names or those that a token may read, so the state cannot keep them. Instead, each
+// queue counts such requests by their set of names, and a total takes each of those groups once.
+//
+// Say 3 requests wait for a and b, and 1 for b alone. a has 3 waiters, all in the group {a, b}. b has 4, but the total
+// has met that group already, so b adds 1.
+
+// jointGroup stands for the requests that wait for the same several semaphores.
+type jointGroup struct {
+	names uint64 // names is the result of hashNames.
+	polls bool
+}
+
+// JointWaiters counts those waiters of a semaphore that have other names too. Only CountedWaiters reads it.
+type JointWaiters struct{ groups map[jointGroup]int }
+
+var namesSeed = maphash.MakeSeed()
+
+// hashNames returns the same number for any order of the semaphores.
+func hashNames(semaphores ...*semaphore) (sum uint64) {
+	for _, sem := range semaphores {
+		sum += maphash.String(namesSeed, sem.name)
+	}
+	return sum
+}
+
+// countJoint notes that r enters q (n is 1) or leaves it (n is -1).
+func (q *queue) countJoint(r *request, n int) {
+	group := jointGroup{polls: r.polls()}
+	switch {
+	case r.waiter.choice != nil:
+		group.names = r.waiter.choice.names
+	case len(r.semaphores) > 1:
+		group.names = hashNames(r.semaphores...)
+	default:
+		return
+	}
+	if q.joint == nil {
+		q.joint = map[jointGroup]int{}
+	}
+	q.joint[group] += n
+	if q.joint[group] == 0 {
+		delete(q.joint, group)
+	}
+}
+
+func (q *queue) jointWaiters() *JointWaiters {
+	if len(q.joint) == 0 {
+		return nil
+	}
+	return &JointWaiters{maps.Clone(q.joint)}
+}
+
+// CountedWaiters remembers the requests that one or more totals have counted. Begin with an empty map.
+type CountedWaiters map[countedGroup]bool
+
+type countedGroup struct {
+	total any
+	jointGroup
+}
+
+// Rest returns s without the waiters and pollers that total has counted at other semaphores, and notes the rest as
+// counted. total is any comparable value that tells the totals apart. s must come from a list, and is not changed.
+func (counted CountedWaiters) Rest(total any, s *Semaphore) *Semaphore {
+	if s.Status.Joint == nil {
+		return s
+	}
+	s = new(*s)
+	for group, n := range s.Status.Joint.groups {
+		if counted[countedGroup{total, group}] {
+			s.Status.Waiting -= n
+			if group.polls {
+				s.Status.Pollers -= n
+			}
+		}
+		counted[countedGroup{total, group}] = true
+	}
+	return s
+}
