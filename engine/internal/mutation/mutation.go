@@ -7,6 +7,7 @@
 package mutation
 
 import (
+	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -41,7 +42,7 @@ type Suite struct {
 	Run, Skip, Tags string
 	// Seeds is how many seeds a simulation runs at most. Default: the number that its package sets.
 	Seeds int
-	// Timeout stops a mutant that loops for ever, which counts as a failure. Default: 3 minutes.
+	// Timeout stops the suite. That kills no mutant, because the machine may only be slow. Default: 3 minutes.
 	Timeout time.Duration
 	// Failure is a regular expression that the output of the failing suite must match. It saves a slow suite the
 	// control run without a mutant. Default: any failure counts, provided that the control run passes.
@@ -50,6 +51,9 @@ type Suite struct {
 
 // Set is the mutants of one test.
 type Set struct {
+	// Hangs matches the names of the mutants that are known to loop forever, so that their timeouts are accepted.
+	Hangs *regexp.Regexp
+
 	t       *testing.T
 	shared  *program // shared has all mutants that can be switched on.
 	mutants []plantedMutant
@@ -183,20 +187,33 @@ func (s *Set) Run() {
 			if m.program != s.shared {
 				defer m.program.removeBinaries(t)
 			}
-			for _, suite := range m.suites {
-				failure, err := m.program.run(suite, strconv.Itoa(number))
-				if err == nil && failure != "" && suite.Failure == "" {
-					err = s.shared.checkPasses(suite)
-				}
-				if err != nil {
-					t.Fatal(err)
-				}
-				if failure != "" {
-					t.Log(failure)
-					return
-				}
+			failure, err := s.kill(number)
+			if err != nil {
+				t.Fatal(err)
 			}
-			t.Error("no test notices this mutant")
+			t.Log(failure)
 		})
 	}
+}
+
+var errSurvived = errors.New("no test notices this mutant")
+
+// kill returns the first failure that a mutant causes. If there is none, the error is errTimeout or errSurvived.
+func (s *Set) kill(number int) (failure string, _ error) {
+	m := s.mutants[number]
+	outcome := errSurvived
+	for _, suite := range m.suites {
+		failure, err := m.program.run(suite, strconv.Itoa(number))
+		switch {
+		case errors.Is(err, errTimeout) && s.Hangs != nil && s.Hangs.MatchString(m.name):
+			return "hangs, as is known", s.shared.checkPasses(suite)
+		case errors.Is(err, errTimeout):
+			outcome = fmt.Errorf("%w; repeat this mutant on an idle machine, and if it loops forever, add it to Set.Hangs", err)
+		case err == nil && failure != "" && suite.Failure == "":
+			return failure, s.shared.checkPasses(suite)
+		case err != nil || failure != "":
+			return failure, err
+		}
+	}
+	return "", outcome
 }

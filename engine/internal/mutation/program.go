@@ -3,6 +3,7 @@ package mutation
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -104,8 +105,10 @@ func (p *program) removeBinaries(t *testing.T) {
 
 var failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: \S+|^panic: .*`)
 
+var errTimeout = errors.New("TIMEOUT, which is no kill")
+
 // run runs a suite with the mutant of this number, or with none for "". It stops at the first failure and returns
-// that, or "" if all tests pass.
+// that, or "" if all tests pass. The error is errTimeout if the time runs out before any test has failed.
 func (p *program) run(s Suite, mutant string) (failure string, err error) {
 	binary, err := p.binary(s)
 	if err != nil {
@@ -122,6 +125,9 @@ func (p *program) run(s Suite, mutant string) (failure string, err error) {
 	output, err := test.CombinedOutput()
 	if err == nil {
 		return "", nil
+	}
+	if strings.HasPrefix(failedTest.FindString(string(output)), "panic: test timed out") {
+		return "", fmt.Errorf("%w: the tests of %s took over %v", errTimeout, s.Dir, timeout)
 	}
 	wanted := failedTest
 	if s.Failure != "" {
