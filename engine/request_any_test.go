@@ -1,12 +1,15 @@
 package engine
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	gocmp "github.com/google/go-cmp/cmp"
 
+	"github.com/permitd/permitd/engine/semaphore"
 	"github.com/permitd/permitd/engine/testenv"
 )
 
@@ -56,4 +59,57 @@ func TestEachNameOfAnyHasTheDecisionOfItsOwnPolicy(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Each name's policy sets other terms. The second name serves the request, at once or after both have been busy.
+func TestALeaseOfAnyHasTheTermsOfTheNameThatServesIt(t *testing.T) {
+	type terms struct {
+		Semaphore, Policy string
+		Cost              int64
+		TTL               time.Duration
+	}
+	for _, busy := range [][]string{{"dear"}, {"dear", "cheap"}} {
+		synctest.Test(t, func(t *testing.T) {
+			meter := &listMeter{}
+			policy := func(a Acquire, semaphores []Semaphore) (Acquire, error) {
+				price := map[string]int64{"dear": 50, "cheap": 7}[semaphores[0].Name]
+				a.Cost = map[string]int64{"tokens": price}
+				a.TTL = time.Duration(price) * time.Minute
+				a.Priority = int(price)
+				a.Policy = semaphore.Version{Name: semaphores[0].Name}
+				return a, nil
+			}
+			e := open(t, Config{Weigh: policy, Meter: meter})
+			limits := &semaphore.Limits{Budgets: map[string]semaphore.Budget{"tokens": {Amount: 1000, Per: time.Hour}}}
+			for _, name := range []string{"dear", "cheap"} {
+				d := Definition{Limit: 1, Policy: Binding{Name: "p"}, Limits: limits}
+				testenv.NoError(t, errorOfPair(e.Put(t.Context(), name, d, Condition{}, "")))
+			}
+			var holder client
+			for _, name := range busy {
+				holder = requestLease(e, onePermit(name, noWait), autoRenewed)
+				holder.awaitGrant(t)
+			}
+
+			job := requestLease(e, anyOf(time.Minute, "dear", "cheap"), autoRenewed)
+			if len(busy) == 2 {
+				synctest.Wait()
+				waiters, err := e.Waiters(t.Context(), "cheap", 1)
+				if err != nil || waiters[0].Priority != 7 {
+					t.Errorf("got the waiters %+v and the error %v, want one with the priority 7", waiters, err)
+				}
+				holder.Cancel()
+			}
+			l := job.awaitGrant(t)
+
+			got := terms{l.Permits[0].Semaphore, l.Policy.Name, l.Permits[0].Cost["tokens"], l.TTL}
+			if diff := gocmp.Diff(terms{"cheap", "cheap", 7, 7 * time.Minute}, got); diff != "" {
+				t.Errorf("the lease, with %v busy (-want +got):\n%s", busy, diff)
+			}
+			synctest.Wait()
+			if grants := strings.Count(fmt.Sprint(meter.calls), "granted"); grants != len(busy)+1 {
+				t.Errorf("the meter has %q, want %d grants", meter.calls, len(busy)+1)
+			}
+		})
+	}
 }

@@ -12,7 +12,8 @@ import (
 )
 
 // The versions a, b and c are uploaded in this order. A step "b" activates b, and "+b" only uploads it. "b>a" moves a
-// binding from b to a, where "-" stands for following the active version.
+// binding from b to a, where "-" stands for following the active version. "a,b>a,a" does that to the second step of a
+// list that has the policy twice.
 func TestARollbackAvoidsTheVersionsThatABindingWasRolledBackFrom(t *testing.T) {
 	t.Parallel()
 	for steps, want := range map[string]string{
@@ -26,6 +27,12 @@ func TestARollbackAvoidsTheVersionsThatABindingWasRolledBackFrom(t *testing.T) {
 		"a b ->a a b c":    "b",
 		"a +b ->b b>- b c": "b",
 		"a b c b>a ->a":    "",
+		"a b c ->a b>a":    "",
+
+		"a b c a,b>a,a": "",
+		"a b c b,a>a,a": "",
+		"a b c b,a>b,a": "b",
+		"a b c -,b>a,a": "",
 	} {
 		h, _ := newHost(t, Config{Engine: Interpreter})
 		sums := map[string]string{}
@@ -33,7 +40,15 @@ func TestARollbackAvoidsTheVersionsThatABindingWasRolledBackFrom(t *testing.T) {
 			version := step[len(step)-1:]
 			module := constantPolicy(int64(version[0]))
 			if from, to, moves := strings.Cut(step, ">"); moves {
-				pinned := func(version string) engine.Binding { return engine.Binding{Name: "p", Version: sums[version]} }
+				pinned := func(versions string) engine.Binding {
+					var steps []engine.Binding
+					for version := range strings.SplitSeq(versions, ",") {
+						steps = append(steps, engine.Binding{Name: "p", Version: sums[version]})
+					}
+					list, err := Chain(steps...)
+					testenv.NoError(t, err)
+					return list
+				}
 				h.NoteRollbacks(t.Context(), pinned(from), pinned(to))
 			} else if step[0] == '+' {
 				p, err := h.AddVersion(t.Context(), "p", module, Change{})

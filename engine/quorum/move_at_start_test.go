@@ -101,6 +101,7 @@ func TestEnsureMovedMovesOnlyWhatIsInServiceAndChangesNothingElse(t *testing.T) 
 
 		{name: "done", past: moved, from: "abc", to: "def", within: time.Millisecond},
 		{name: "done, and the lists overlap", past: "serve abc, move abc abd c", from: "abc", to: "abd"},
+		{name: "used, although the first new node is empty", past: "serve def, empty d", from: "abc", to: "def"},
 		{name: "done, and the old nodes are empty", past: moved + ", empty abc", from: "abc", to: "def"},
 		{
 			name: "done, and the old nodes are silent", past: moved, from: "abc", to: "def", silent: "abc",

@@ -9,6 +9,7 @@ func TestATypoResemblesItsNameButAnotherRealNameDoesNot(t *testing.T) {
 		{"tokens", "tokns"}:             true,
 		{"tokens", "tokesn"}:            true,
 		{"tokens_in", "token_in"}:       true,
+		{"in_tokens", "in_tokns"}:       true,
 		{"größe", "grße"}:               true,
 		{"gpt4", "gpt4o"}:               false,
 		{"gpt4_tokens", "gpt4o_tokens"}: false,

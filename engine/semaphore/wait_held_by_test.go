@@ -17,6 +17,17 @@ func refusalOf(tb testing.TB, s *State, now time.Duration, a Acquire) *Refusal {
 	return events[0].Refused
 }
 
+func TestARefusalAtAnAddedLimitPassesOverEachHolderThatNamesNone(t *testing.T) {
+	w := newScriptRunner()
+	w.do(t, "put db limit=1000000 rate=100/1s", "a: acquire db", "b: acquire db", "c: acquire db limit=1")
+
+	refusal := refusalOf(t, w.State, w.now, Acquire{ID: "try", Wants: []Want{{Semaphore: "db", Permits: 1}}, Limit: 1})
+
+	if refusal.HeldBy == nil || refusal.HeldBy.ID != "c" {
+		t.Errorf("got the holder %+v, want c", refusal.HeldBy)
+	}
+}
+
 // The tenant acme holds the lease a, and beta holds b. Another request of beta is refused, and must name the lease in
 // want, or none. A released lease "cools" while min_hold keeps its permit back, and is not named. w.do runs calls in
 // the script language of script_test.go.

@@ -54,6 +54,7 @@ func TestMutants(t *testing.T) {
 	addOverlapMutants(mutants)
 	addLostAnswerMutants(mutants)
 	addPromiseMutants(mutants)
+	addSecondCaseMutants(mutants)
 	mutants.Run()
 	runMoveFlagMutants(t)
 }

@@ -58,10 +58,11 @@ func TestABinaryDocumentIsRefusedByItsHead(t *testing.T) {
 
 func TestPEMBecomesUTF8WithoutAMark(t *testing.T) {
 	for file, want := range map[string]string{
-		"\ufeff--":           "--",
-		"\ufeff-\n\ufeff-":   "-\n-", // Two files were joined.
-		"\xff\xfe-\x00-\x00": "--",
-		"caf\xe9\n--":        "caf\xe9\n--", // A comment in Latin-1 stays as it is.
+		"\ufeff--":            "--",
+		"\ufeff-\n\ufeff-":    "-\n-", // Two files were joined.
+		"-\n\ufeff-\n\ufeff-": "-\n-\n-",
+		"\xff\xfe-\x00-\x00":  "--",
+		"caf\xe9\n--":         "caf\xe9\n--", // A comment in Latin-1 stays as it is.
 	} {
 		if got := string(PEM([]byte(file))); got != want {
 			t.Errorf("%q: got %q, want %q", file, got, want)
