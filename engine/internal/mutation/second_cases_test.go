@@ -52,7 +52,7 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 	},
 	{
 		"a second node is polled while the first is", "engine/quorum/nodeconn.go", "return other != nc &&",
-		"return !MUTANT && other != nc &&", "engine/quorum", "OnDistantNodes",
+		"return !MUTANT && other != nc &&", "engine/quorum", "PollsOneDistantNode",
 	},
 	{
 		"only the first node shows that a store was used", "engine/quorum/move_at_start.go",
