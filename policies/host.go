@@ -565,6 +565,7 @@ func (h *Host) describe(name string, r *record, uses []use) Policy {
 	p := Policy{Name: name, Rev: r.Rev, UsedBy: []Use{}, State: "idle", Builtin: r.builtin}
 	p.Versions = withoutOutdatedWarnings(r.Versions, uses)
 	p.RollbackSHA256 = r.rollbackSum()
+	p.RolledBack = r.RolledBack
 	for _, u := range uses {
 		p.UsedBy = append(p.UsedBy, u.Use)
 	}

@@ -54,7 +54,8 @@ type record struct {
 	// Fallbacks has the sums of the versions that were active before, the latest first, without those that a rollback
 	// has left behind. It is empty if a release that does not know it has written the record.
 	Fallbacks []string `json:"fallbacks,omitempty"`
-	// RolledBack has the sums of the versions from which a single binding was rolled back since their last activation.
+	// RolledBack has the sums of the versions from which the policy or a single binding was rolled back since their
+	// last activation.
 	RolledBack []string `json:"rolled_back,omitempty"`
 
 	// builtin is nil if the policy is stored.
@@ -283,6 +284,7 @@ func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Cha
 	h.finishUpload(ctx, s, records, plan)
 	p.Rev = records[name].Rev
 	p.RollbackSHA256 = records[name].rollbackSum()
+	p.RolledBack = records[name].RolledBack
 	p.Versions = withoutOutdatedWarnings(records[name].Versions, plan.uses[name])
 	p.Warnings = plan.warnings
 	return p, nil

@@ -33,7 +33,7 @@ type uploadPlan struct {
 }
 
 // planUpload returns the changes that store v as a version of a policy, and make it the active one if activate is set.
-// The error is ErrTooMany, or semaphore.ErrInvalid for a blank name or that of a built-in policy.
+// The error is ErrTooMany, or semaphore.ErrInvalid if a new policy cannot have that name.
 func planUpload(
 	records map[string]*record, uses map[string][]use, name string, v Version, activate bool,
 ) (*uploadPlan, error) {
@@ -41,8 +41,8 @@ func planUpload(
 	switch {
 	case r == nil && (builtins[name] != nil || name == ChainName):
 		return nil, errBuiltin(name)
-	case r == nil && strings.TrimSpace(name) == "":
-		return nil, invalid("name", "must not consist only of spaces")
+	case r == nil && strings.TrimSpace(name) != name: // In lists, "gold " would look like "gold".
+		return nil, invalid("name", "must not begin or end with a space")
 	case r == nil && len(records) >= PoliciesMax:
 		return nil, errorf(ErrTooMany, "there are %d policies, which is the maximum; delete one first", PoliciesMax)
 	}

@@ -21,7 +21,11 @@ func (r *record) withVersions(versions []Version) *record {
 	if r == nil {
 		return next
 	}
-	for _, sum := range r.RolledBack {
+	rolledBack := r.RolledBack
+	if left := r.Versions[0]; versions[0].At.Before(left.At) && !slices.Contains(rolledBack, left.SHA256) {
+		rolledBack = append(slices.Clip(rolledBack), left.SHA256)
+	}
+	for _, sum := range rolledBack {
 		isActivatedAgain := sum == versions[0].SHA256 && sum != r.Versions[0].SHA256
 		if next.has(sum) && !isActivatedAgain {
 			next.RolledBack = append(next.RolledBack, sum)

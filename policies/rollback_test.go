@@ -67,12 +67,37 @@ func TestARollbackAvoidsTheVersionsThatABindingWasRolledBackFrom(t *testing.T) {
 	}
 }
 
-func TestABlankNameIsRefusedUnlessItIsStored(t *testing.T) {
+// Each letter activates a version, and the versions are uploaded in the order of the alphabet.
+func TestAVersionCountsAsRolledBackUntilItIsActivatedAgain(t *testing.T) {
+	t.Parallel()
+	for steps, want := range map[string]string{"abc": "", "abac": "b", "abcba": "cb", "abab": "", "ababa": "b"} {
+		h, _ := newHost(t, Config{Engine: Interpreter})
+		var p Policy
+		letters := map[string]string{}
+		for _, version := range steps {
+			p = mustPut(t, h, "p", constantPolicy(int64(version)))
+			letters[p.Versions[0].SHA256] = string(version)
+		}
+
+		got := ""
+		for _, sum := range p.RolledBack {
+			got += letters[sum]
+		}
+		if got != want {
+			t.Errorf("after %s: got the versions %q, want %q", steps, got, want)
+		}
+	}
+}
+
+func TestANameWithASpaceAtAnEndIsRefusedUnlessItIsStored(t *testing.T) {
 	t.Parallel()
 	h, store := newHost(t, Config{Engine: Interpreter})
-	if _, _, err := h.Put(t.Context(), " ", constantPolicy(2), Change{}); !errors.Is(err, semaphore.ErrInvalid) {
-		t.Errorf("creating the policy: got %v, want %v", err, semaphore.ErrInvalid)
+	for _, name := range []string{" ", "p ", " p", "p\u00a0"} {
+		if _, _, err := h.Put(t.Context(), name, constantPolicy(2), Change{}); !errors.Is(err, semaphore.ErrInvalid) {
+			t.Errorf("creating the policy %q: got %v, want %v", name, err, semaphore.ErrInvalid)
+		}
 	}
+	mustPut(t, h, "two words", constantPolicy(2))
 	stored, err := json.Marshal(record{Rev: 1, Versions: mustPut(t, h, "p", constantPolicy(2)).Versions})
 	testenv.NoError(t, err)
 	testenv.NoError(t, store.Change(t.Context(), func(func(string) string) ([]engine.Entry, error) {

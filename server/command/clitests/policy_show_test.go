@@ -78,6 +78,7 @@ shadow was p
 		`^.* changes no decision.*\n.* --url .*\nactive SECOND\nactive was FIRST\nused_by db \(pinned\)\n$`)
 	expect(shown("policy", "put", "p", "--version", second), "\nactive SECOND\nactive was the same\n")
 	expect(piped("policy", "put", "p", "--version", first), "^sha256 FIRST.*\nsize .*\ncompile ")
+	expect(piped("policy", "versions", "p"), "^FIRST\tactive\t.*\nSECOND\trolled-back\t")
 	piped("policy", "put", "p", guests+"c/weights.wasm")
 
 	// A template's configuration of 22 lines is cut after 20.

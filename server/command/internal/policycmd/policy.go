@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 	"time"
 
@@ -208,7 +209,8 @@ func newPolicyVersions() *cobra.Command {
 		Long: "Lists the stored versions of a policy. " +
 			"VERSION is a prefix of the module's SHA-256, BY is who uploaded it, " +
 			"and USED_BY has the bindings that run it. " +
-			"The STATE previous marks the version to roll back to, which was active before.",
+			"The STATE previous marks the version to roll back to, which was active before. " +
+			"The STATE rolled-back marks a version that a rollback has left.",
 		Example: "  permitd policy versions gold",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -224,11 +226,13 @@ func newPolicyVersions() *cobra.Command {
 				for i, v := range p.Versions {
 					state := "inactive"
 					at := ""
-					switch v.SHA256 {
-					case p.Versions[0].SHA256:
+					switch {
+					case i == 0:
 						state = "active"
-					case p.RollbackSHA256:
+					case v.SHA256 == p.RollbackSHA256:
 						state = "previous"
+					case slices.Contains(p.RolledBack, v.SHA256):
+						state = "rolled-back"
 					}
 					// A built-in policy was never uploaded.
 					if !v.At.IsZero() {
