@@ -149,3 +149,18 @@ func TestATrialNamesTheStepsThatItDidNotAsk(t *testing.T) {
 	expectRun(t, 0, "the weight 120 is above the limit of 100", fmt.Sprintf(file, 500, "null"),
 		"policy", "eval", "--definitions", "-", "--semaphore", "uploads", "--attr", "bytes=20000")
 }
+
+func TestAShadowOfARepeatedPolicySaysWithWhichStepItIsCompared(t *testing.T) {
+	t.Parallel()
+	url, run := serveList(t)
+	const file = `semaphores:
+  twice:
+    limit: 20
+    policy: [{name: builtin:size, config: rows 10}, {name: builtin:size, config: bytes 20}]`
+	permitd(t, file, "import", "-", "--url", url).expectStderr(t, "the import", 0, "")
+
+	run("policy shadow twice builtin:size --config 'bytes 30'").
+		expectStderr(t, "the shadow", 0, "the shadow is compared with the first of them")
+	run("policy bind twice builtin:size --config 'bytes 30'").
+		expectStderr(t, "enforcing it", 64, "the list has builtin:size more than once")
+}

@@ -68,7 +68,7 @@ type Binding struct {
 	// (`unavailable`). Default: `deny`.
 	OnFault string `json:"on_fault,omitempty" enums:"deny,allow_requested,unavailable"`
 	// How long the policy may take for one request, from `20ms` to `500ms`.
-	Timeout Duration `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`
+	Timeout PolicyTimeout `json:"timeout,omitempty" swaggertype:"string" default:"50ms"`
 	// With `pooled`, one instance of the module serves many requests. With `fresh`, each request gets a new instance.
 	// Default: `pooled`.
 	Isolation string `json:"isolation,omitempty" enums:"pooled,fresh"`
@@ -129,7 +129,7 @@ func bindingOf(b *engine.Binding) *Binding {
 		Version:   b.Version,
 		Config:    b.Config,
 		OnFault:   b.OnFault,
-		Timeout:   Duration(b.Timeout),
+		Timeout:   PolicyTimeout(b.Timeout),
 		Isolation: b.Isolation,
 	}
 }

@@ -17,8 +17,10 @@ import (
 // Duration is written with its unit: "25s", "1h30m". Only 0 needs none.
 type Duration time.Duration
 
-func (d *Duration) UnmarshalJSON(text []byte) error {
-	v, err := parse.Duration(params.Unquote(text))
+func (d *Duration) UnmarshalJSON(text []byte) error { return d.unmarshal(text, parse.Duration) }
+
+func (d *Duration) unmarshal(text []byte, read func(string) (time.Duration, error)) error {
+	v, err := read(params.Unquote(text))
 	invalid, _ := errors.AsType[*parse.Error](err)
 	switch {
 	case string(text) == "null": // It does not parse, but is accepted as 0.
@@ -56,6 +58,15 @@ func (l *Lifetime) UnmarshalJSON(text []byte) error {
 }
 
 func (l Lifetime) MarshalText() ([]byte, error) { return Duration(l).MarshalText() }
+
+// PolicyTimeout is a duration whose error advises a value that a policy's timeout can have.
+type PolicyTimeout Duration
+
+func (t *PolicyTimeout) UnmarshalJSON(text []byte) error {
+	return (*Duration)(t).unmarshal(text, parse.PolicyTimeout)
+}
+
+func (t PolicyTimeout) MarshalText() ([]byte, error) { return Duration(t).MarshalText() }
 
 // Permits is how many permits a request asks for: a number, "all_free", or of several semaphores {"gpu":2,"licence":1}.
 // The zero value is one permit.

@@ -114,20 +114,27 @@ func Unbound(name string, before, after any) []string {
 	return []string{text}
 }
 
-// ShadowRunsLast returns a warning if a change puts a shadow beside a list that has no step of the shadow's name.
-// before and after are definitions, in the server's type or the client's.
-func ShadowRunsLast(before, after any) []string {
+// ShadowPlace returns a warning if a change puts a shadow beside a list that has no step of the shadow's name, or
+// several. before and after are definitions, in the server's type or the client's.
+func ShadowPlace(before, after any) []string {
 	old, next := toDefinition(before), toDefinition(after)
-	ranLastBefore := old.Shadow == next.Shadow && old.shadowRunsLast()
-	if ranLastBefore || !next.shadowRunsLast() {
+	text := next.shadowPlace()
+	if text == "" || (old.Shadow == next.Shadow && old.shadowPlace() == text) {
 		return nil
 	}
-	return []string{"no step is named " + next.Shadow.Name + ", so the shadow runs after the last step and replaces none; " +
-		"only another version or configuration of a step's own policy is compared with that step"}
+	return []string{text}
 }
 
-func (d *definition) shadowRunsLast() bool {
-	steps := d.Policy.steps()
-	isShadowed := func(step engine.Binding) bool { return step.Name == d.Shadow.Name }
-	return d.Shadow.Name != "" && len(steps) > 1 && !slices.ContainsFunc(steps, isShadowed)
+// shadowPlace says where the shadow of d runs, or returns "" if that is obvious.
+func (d *definition) shadowPlace() string {
+	steps, name := d.Policy.steps(), d.Shadow.Name
+	others := slices.DeleteFunc(slices.Clone(steps), func(step engine.Binding) bool { return step.Name == name })
+	switch own := len(steps) - len(others); {
+	case name == "" || len(steps) < 2 || own == 1:
+		return ""
+	case own > 1:
+		return "several steps are named " + name + ", and the shadow is compared with the first of them"
+	}
+	return "no step is named " + name + ", so the shadow runs after the last step and replaces none; " +
+		"only another version or configuration of a step's own policy is compared with that step"
 }

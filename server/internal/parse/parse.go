@@ -120,6 +120,15 @@ func Duration(text string) (time.Duration, error) {
 	return time.Duration(sum), nil
 }
 
+// PolicyTimeout is Duration for the timeout of a policy, for which the usual examples in an error are too long.
+func PolicyTimeout(text string) (time.Duration, error) {
+	d, err := Duration(text)
+	if err != nil {
+		return 0, &Error{text, `a duration with its unit, such as "100ms"`}
+	}
+	return d, nil
+}
+
 // unit returns the length of a unit of time, or 0.
 func unit(name string) time.Duration {
 	// M is refused, because it means a month to systemd and Grafana.

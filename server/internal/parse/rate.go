@@ -3,6 +3,7 @@ package parse
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"math/big"
 	"regexp"
 	"strconv"
@@ -211,3 +212,22 @@ func wantedRate(text string) string {
 func FormatRate(amount int64, per time.Duration) string {
 	return strconv.FormatInt(amount, 10) + "/" + FormatDuration(per)
 }
+
+// ReadableRates writes the rates in a text with the fractions that Rate has moved into their durations: 1.5/1s for
+// 1/666.666667ms. Rate reads both forms as the same rate. The console has the same rule, as readableRate.
+func ReadableRates(text string) string {
+	return rateInAnswer.ReplaceAllStringFunc(text, func(rate string) string {
+		amount, per, _ := Rate(rate)
+		for _, period := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+			inPeriod := float64(amount) * float64(period) / float64(per)
+			typed := fmt.Sprintf("%.12g/%s", math.Round(1000*inPeriod)/1000, FormatDuration(period))
+			if a, p, _ := Rate(typed); a == amount && p == per && per%time.Second != 0 {
+				return typed
+			}
+		}
+		return rate
+	})
+}
+
+// rateInAnswer matches a result of FormatRate whose duration ends in seconds or a fraction of them.
+var rateInAnswer = regexp.MustCompile(`\b\d+/\d[\d.hmµ]*s\b`)

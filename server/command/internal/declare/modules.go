@@ -160,7 +160,7 @@ func inStep(b *client.Binding, i int, err error) error {
 
 // checkBinding returns an error if the server would refuse a binding of the module m.
 func checkBinding(m *policies.ModuleChecker, b client.Binding) error {
-	timeout, err := parse.Duration(cmp.Or(b.Timeout, "0"))
+	timeout, err := parse.PolicyTimeout(cmp.Or(b.Timeout, "0"))
 	if err != nil {
 		return invalid("timeout %w", err)
 	}

@@ -182,7 +182,7 @@ func (e *definitionEntry) warnings(f *File) []lint.Warning {
 		add(lint.ShadowIgnored, "shadow")
 	}
 	if e.merged.Shadow != nil {
-		for _, text := range lint.ShadowRunsLast(e.replaces[0], withCanonicalList(e.merged)) {
+		for _, text := range lint.ShadowPlace(e.replaces[0], withCanonicalList(e.merged)) {
 			add(text, "shadow")
 		}
 	}
