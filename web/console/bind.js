@@ -7,9 +7,12 @@ import {Configuration, short} from "./decisions.js"
 import {ask, askAfter} from "./dialog.js"
 import {api, at} from "./live.js"
 import {createThen} from "./operate.js"
-import {Choice, decidesAlike, isolations, NoChange, onFault, readOwner, saveStep, title, titleWithStep, versionText} from "./rollout.js"
+import {
+  Choice, decidesAlike, isolations, NoChange, onFault, Place, readOwner, Replaces, saveStep, title, titleWithStep,
+  versionText,
+} from "./rollout.js"
 import {Declares} from "./settings.js"
-import {isList, policyNames, stepFor, stepsOf} from "./steps.js"
+import {isList, policyNames, replacedAt, stepFor, stepsOf} from "./steps.js"
 import {count, Field, html, warning} from "./ui.js"
 
 /** @typedef {import("./rollout.js").Policy} Policy */
@@ -172,9 +175,8 @@ async function saveBinding({chosen, role, policy, editing}, fields) {
   const followsAlready = editing && !stepFor(target.definition[role], policy.name, editing.step)?.version
   if (!version && !followsAlready) await checkActiveVersion(policy)
   const binding = {name: policy.name, version, config, on_fault, timeout: timeout || null, isolation}
-  if (editing && role === "policy" && step === undefined) return saveStep(target, editing, binding)
-  const defaultStep = isList(target.definition[role]) ? "same" : undefined
-  return save(target, "PATCH", {[role]: {...binding, step: step || defaultStep}})
+  if (role === "shadow") return save(target, "PATCH", {shadow: binding})
+  return saveStep(target, step === undefined && editing || {}, {...binding, step})
 }
 
 /**
@@ -243,32 +245,35 @@ async function search(form, text) {
 
 /**
  * typed has the fields that the person has changed, and as typedOver the stored configuration that they saw then.
+ * The chosen place is not among them, so that a choice which removes a policy never carries over to another target.
  * @param {{form: Form, target: Target, typed: Binding, onType: (fields: Binding) => void}} props
  */
 function Settings({form, target, typed, onType}) {
   const {policy, role, editing} = form
   const {definition} = target
+  const [place, setPlace] = useState(/** @type {string | undefined} */ (undefined))
 
   // The configuration comes only from a binding of this policy. The other settings come from the replaced binding.
-  const present = stepFor(definition[role], policy.name, editing?.step)
-  const isAdded = role === "policy" && present?.name !== policy.name && typed.step !== ""
-  const replaced = isAdded ? undefined : present
+  const number = editing?.step ?? Number(place)
+  const present = stepFor(definition[role], policy.name, number)
+  const isEdit = editing && present?.name === policy.name
+  const asksPlace = role === "policy" && !isEdit
+  const replaced = asksPlace ? replacedAt(definition.policy, policy.name, place) : present
   const own = [present, ...stepsOf(definition.policy), definition.shadow].find(binding => binding?.name === policy.name)
   const config = (own ?? policy.builtin)?.config
   const {on_fault, timeout, isolation} = replaced ?? own ?? {}
-  const isEdit = editing && present?.name === policy.name
   const pin = isEdit ? own.version ?? "" : form.pin
 
   const next = {version: pin, config, on_fault, timeout, isolation, ...typed}
-  const changesNothing = decidesAlike(policy, stepFor(definition.policy, policy.name, editing?.step), next)
-  const hidesConfig = own?.config && ![typed.typedOver, next.config].includes(own.config)
+  const deciding = role === "policy" ? replaced : stepFor(definition.policy, policy.name)
+  const changesNothing = decidesAlike(policy, deciding, next)
+  const hidesConfig = isEdit && own.config && ![typed.typedOver, next.config].includes(own.config)
   const pins = form.pins.map(version => pin && version.startsWith(pin) ? pin : version)
   const versions = Object.fromEntries(["", ...pins, pin].map(version => [version, versionText(version)]))
   const type = (/** @type {any} */ {target: {name, value}}) =>
     onType({[name]: value, ...name === "config" && !("config" in typed) && {typedOver: config}})
   return html`
-    ${role === "policy" && html`<${Place} name=${policy.name} bound=${definition.policy} step=${typed.step}
-      onChoice=${(/** @type {string} */ step) => onType({step})} />`}
+    ${asksPlace && html`<${Place} name=${policy.name} bound=${definition.policy} onChoice=${setPlace} />`}
     <div onInput=${type}>
       <${Configuration} value=${next.config} />
       ${hidesConfig && html`<p>Your text replaces what ${title(target)} has now:</p>
@@ -280,25 +285,9 @@ function Settings({form, target, typed, onType}) {
         <${Choice} name="isolation" label="Isolation" value=${next.isolation} options=${isolations} />
       </div></div>
     ${editing && !isEdit && warning(`${policy.name} is no longer the ${role} of ${title(target)}. Saving binds it again.`)}
-    ${replaced && !isEdit && html`<p>
-      This replaces the ${isList(definition[role]) ? "step" : role} ${replaced.name} of ${title(target)}.</p>`}
+    ${!isEdit && html`<${Replaces} of=${replaced} owner=${target} role=${role} next=${next} />`}
     <div aria-live="polite">${changesNothing && html`<${NoChange}>
       The same version already decides on ${title(target)}, with the same settings.
       Choose another version, or change a setting.<//>`}</div>
     <${Declares} of=${target} />`
-}
-
-/**
- * Asks where the policy name goes, if the semaphore has only other policies. The first choice removes nothing.
- * @param {{name: string, bound?: Binding, step?: string, onChoice: (step: string) => void}} props
- */
-function Place({name, bound, step, onChoice}) {
-  if (!bound || stepsOf(bound).some(step => step.name === name)) return null
-  const names = policyNames(bound)
-  const additions = {last: `Add this one after ${names}`, first: `Add this one before ${names}`}
-  const choice = isList(bound)
-    ? {label: "Its place in the list", options: additions}
-    : {label: "It has a policy already", options: {...additions, "": `Replace ${names}`}}
-  return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
-    <${Choice} name="step" value=${step} ...${choice} /></div>`
 }

@@ -18,6 +18,11 @@ export const seenIn = (list, item) => ({...item, list, name: item.pattern ?? ite
 /** @type {(list: string, name: string) => Promise<Seen>} */
 export const read = async (list, name) => seenIn(list, await api("GET", at(list, name)))
 
+/** @type {(seen: Seen) => Promise<Seen>} */
+export const readAgain = ({list, name}) => read(list, name).catch(failure => {
+  throw failure.status === 404 ? new Error(`Somebody has deleted ${name} meanwhile. Nothing was changed.`) : failure
+})
+
 /** @type {() => Promise<Seen[]>} reads all templates, each with the totals of its semaphores */
 export const readTemplates = async () =>
   (await api("GET", "overview?count=1")).templates.map((/** @type {any} */ item) => seenIn("templates", item))
@@ -40,9 +45,7 @@ export async function save(seen, method, body, {below, query = ""} = {}) {
   return api(method, at(list, name, below) + query, body, headers).catch(async error => {
     if (error.kind !== "rev_mismatch") throw error
     if (!rev) throw new Error(`${name} exists already. Choose another name, or cancel and edit it.`)
-    const present = await read(list, name).catch(failure => {
-      throw failure.status === 404 ? new Error(`Somebody has deleted ${name} meanwhile. Nothing was changed.`) : failure
-    })
+    const present = await readAgain(seen)
     const refusal = Object.assign(conflict(seen, present), {mayContinue: true})
     Object.assign(seen, {pause: undefined}, present)
     throw refusal

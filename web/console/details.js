@@ -100,7 +100,7 @@ export const showWaiter = (waiter, name) => ask({title: `Why does ${waiter.holde
 /** @type {(waiter: any, name: string) => void} afterwards shows why the request still waits, or that it was granted */
 const promote = (waiter, name) => ask({
   title: "Move this request to the front?",
-  body: html`<p><b><${Name} of=${waiter.holder} /></b> is served next, before all priorities and tenants.
+  body: html`<p><b><${Name} of=${waiter.holder} /></b> moves ahead of all priorities and tenants.
     ${" "}No holder is stopped, and limits, budgets and pauses still apply.</p>
     <${Field} name="reason" label="Reason" hint="The events keep it." required maxlength="200" />`,
   verb: "Move it to the front",
@@ -126,7 +126,8 @@ const removeWaiter = (waiter, name) => ask({
  */
 const Permits = ({of}) => html`<${Pairs} of=${{
   Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${leaveDialogs}><${Name} of=${of.semaphore} /></a>`,
-  Weight: `${count(of.weight)}${of.weight === of.requested ? "" : `, for ${count(of.requested)} requested`}`,
+  Weight: !of.weight ? "0, because it was granted within another lease"
+    : `${count(of.weight)}${of.weight === of.requested ? "" : `, for ${count(of.requested)} requested`}`,
   "Policy's reason": of.policy_reason,
   "Policy's fault": of.policy_fault && `${of.policy_fault}; on_fault let the request in`,
   Slots: of.slot_names?.join(", "),

@@ -1,11 +1,12 @@
 // The dialogs in which operators change things. Every dialog follows these rules, so no caller has to:
 //
 // - The person learns what became of a change, with all warnings of the server, even after closing its dialog.
+// - The page shows a change immediately, even where it only polls.
 // - Only the button Cancel discards what was typed. Esc and the browser's Back leave such a dialog open.
 // - A dialog opens above the others. Cancel returns to the one below, and a successful change closes those too.
 import {signal} from "@preact/signals"
 import {useEffect, useId, useLayoutEffect, useRef, useState} from "preact/hooks"
-import {unshownWarnings} from "./live.js"
+import {changeCount, unshownWarnings} from "./live.js"
 import {capitalized, Field, html, Icon, warning, withCode} from "./ui.js"
 
 /** @typedef {Record<string, string>} Fields the texts of a form, by name */
@@ -101,19 +102,21 @@ function Refusal({error: {message, changes, mayContinue, may_be_applied: isUnkno
 async function attempt(open, fields) {
   const {report, error} = await Promise.try(() => open.run?.(fields))
     .then(answer => ({report: answer?.report, error: undefined}), error => ({report: undefined, error}))
+  changeCount.value++ // A change that has failed may have been applied too.
   const position = dialogs.peek().indexOf(open)
   const wasClosed = position < 0
   if (!wasClosed && !error) close(...dialogs.peek().slice(position))
 
   const warnings = [...unshownWarnings].map(warning)
   unshownWarnings.clear()
+  const outcome = report?.title ?? (warnings.length ? open.titleIfWarned ?? "Saved, with warnings" : undefined)
   if (wasClosed) {
     const result = error ? html`<${Refusal} error=${Object.assign(error, {mayContinue: false})} />`
-      : html`<p><b>${report?.title ?? "It has succeeded"}.</b></p>`
+      : html`<p><b>${outcome ?? "It has succeeded"}.</b></p>`
     const title = !error ? "Your change was already sent" : error.may_be_applied ? "Check your change" : "Your change has failed"
     ask({title, body: [html`<p>You closed “${open.title}” before the server had answered.</p>`, result, warnings, report?.body]})
-  } else if (report || warnings.length) {
-    ask({title: report?.title ?? open.titleIfWarned ?? "Saved, with warnings", body: [warnings, report?.body]})
+  } else if (outcome) {
+    ask({title: outcome, body: [warnings, report?.body]})
   }
   return error
 }

@@ -33,7 +33,7 @@ const columns = [
     cell: l => html`<span title="${l.principal}${l.address && ` from ${l.address}`}, lease ${l.id}, fence ${l.fence}"><${Name} of=${l.holder} /></span>
       ${l.share && html` <span class="shadow" title="Its tenant"><${Name} of=${l.share} /></span>`}`,
   },
-  {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ")} />`},
+  {title: "Slots", class: "from at-3", width: 200, cell: l => html`<${Name} of=${(l.slot_names ?? l.slots).join(", ") || "no permits"} />`},
   {title: "Granted", class: "at-2", width: 160, cell: l => html`<time title=${exact(l.granted_at)}>${day(l.granted_at)} ${clock(l.granted_at)}</time>`},
   {title: "Waited", class: "right", width: 104, cell: l => l.waited_ms ? length(l.waited_ms) : faint(0)},
   {

@@ -11,7 +11,7 @@ const more = signal(false) // than most
 const most = 10_000 // leases that are read
 
 // read reads all pages.
-async function read() {
+async function read(wanted) {
   const leases = []
   let next = "0"
   while (next && leases.length < most) {
@@ -20,6 +20,7 @@ async function read() {
     leases.push(...page.items.map(lease => ({...lease, told: at})))
     next = page.next
   }
+  if (!wanted()) return
   more.value = Boolean(next)
   all.value = leases
 }

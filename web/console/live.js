@@ -108,6 +108,9 @@ export async function api(method, path, body, headers = {}) {
   return value
 }
 
+/** changeCount counts the changes that the person has tried. Each makes every useAnswer ask again. */
+export const changeCount = signal(0)
+
 // useAnswer asks for something again and again while it is shown and the console is live. Changes of key begin anew. A slow
 // answer makes the pause longer. ask is given a function that tells whether its answer is still wanted. useAnswer returns what ask
 // threw the last time, if it failed.
@@ -118,14 +121,16 @@ export function useAnswer(ask, every, key) {
     const next = async (first = false) => {
       const begun = Date.now()
       if (first || !paused.peek() && !document.hidden) await ask(() => timer !== null).then(() => setError(undefined), setError)
-      if (timer !== null) timer = setTimeout(next, Math.max(every, Math.min(5 * (Date.now() - begun), 5000)))
+      // A change may take a moment to have its effect, as when a holder releases after a revoke.
+      const usualPause = first && changeCount.peek() ? Math.min(every, 1000) : every
+      if (timer !== null) timer = setTimeout(next, Math.max(usualPause, Math.min(5 * (Date.now() - begun), 5000)))
     }
     next(true) // or a paused console could not search
     return () => {
       clearTimeout(timer)
       timer = null
     }
-  }, [key])
+  }, [key, changeCount.value])
   return error
 }
 

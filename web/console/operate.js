@@ -18,20 +18,25 @@ const path = (name, below) => at("semaphores", name, below)
  * @param {{lease: any}} props
  */
 function Holds({lease}) {
-  const permits = lease.permits.map((/** @type {any} */ p) => `${plural(p.weight, "permit")} of ${p.semaphore}`)
+  const permits = lease.permits
+    .map((/** @type {any} */ p) => `${p.weight ? plural(p.weight, "permit") : "a lease without permits"} of ${p.semaphore}`)
   return html`<b><${Name} of=${lease.holder} /></b>
-    ${` has held ${new Intl.ListFormat("en").format(permits)} for ${span(now.value - heldSince(lease))}, from ${lease.address}.`}`
+    ${` has held ${new Intl.ListFormat("en").format(permits)} for ${span(now.value - heldSince(lease))}, from ${lease.address}.`}
+    ${isInNobodysWay(lease) && " It counts against no limit, so it is in nobody's way."}`
 }
 
+/** @type {(lease: any) => boolean} A tenant's cap also counts the permits that an added limit does not. */
+const isInNobodysWay = ({permits, share}) => permits.every((/** @type {any} */ p) => !p.weight || p.uncounted && !share)
+
 /**
- * AfterRevoke says when a holder learns of a revoke, and when its permits are free.
+ * AfterRevoke says when a holder learns of a revoke, and when its lease ends.
  * @param {{lease: any}} props
  */
 function AfterRevoke({lease}) {
-  if (lease.uncollected) return html`<p>It polls, and has not collected this lease yet. So nobody has to stop, and the permits are free immediately.</p>`
-  if (lease.kept) return html`<p>It is told to stop. The permits are free when it has released them, or when its TTL ends.</p>`
+  if (lease.uncollected) return html`<p>It polls, and has not collected this lease yet. So nobody has to stop, and the lease ends immediately.</p>`
+  if (lease.kept) return html`<p>It is told to stop. The lease ends when it releases, or when its TTL is over.</p>`
   const end = lease.ends_in_ms === undefined ? "after the semaphore's TTL" : html`in <${Until} at=${lease.told + lease.ends_in_ms} />`
-  return html`<p>No connection keeps this lease, so the holder learns of a revoke only when it renews. The permits are free ${end} at the latest.
+  return html`<p>No connection keeps this lease, so the holder learns of a revoke only when it renews. The lease ends ${end} at the latest.
     ${" "}If you know that the holder is gone, break the lease.</p>`
 }
 
@@ -53,7 +58,8 @@ export const revokeLease = (lease, name) => ask({
 export const breakLease = (lease, name, typedReason = "") => ask({
   title: "Break this lease?",
   body: html`<p><${Holds} lease=${lease} /></p>
-    <p>The next in the queue gets the permits at once. If the holder still works, the limit is exceeded.</p>
+    <p>The lease ends immediately.
+      ${!isInNobodysWay(lease) && " If the holder still works, the limit can be exceeded."}</p>
     <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200"
       defaultValue=${typedReason} />`,
   verb: "Break the lease", danger: true,
@@ -63,8 +69,8 @@ export const breakLease = (lease, name, typedReason = "") => ask({
 export function pause(semaphore) {
   const {name, definition: {paused}, status: {waiting}} = semaphore
   const seen = seenIn("semaphores", semaphore)
-  const after = paused ? `${plural(waiting, "request waits", "requests wait")}; they are served in their order.`
-    : "Nothing more is granted. Those who hold permits keep them, and the queue stays as it is."
+  const after = paused ? `${plural(waiting, "request waits", "requests wait")}.`
+    : "Nothing more is granted. Those who hold permits keep them."
   const verb = paused ? "Resume grants" : "Pause grants"
   const body = html`<p>${after}</p>
     ${!paused && html`<${Field} name="pause_reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200" />`}`
@@ -77,22 +83,19 @@ export function resize(semaphore) {
   const seen = seenIn("semaphores", semaphore)
   const mayRemove = () => hasBudgets(seen.definition) && !isRateLimit(inForce(seen).definition)
   const outcome = limit => {
-    const {definition, status: {in_use, cooling, waiting}} = seen
+    const {definition, status: {in_use, cooling}} = seen
     const over = in_use + cooling - limit
-    const more = limit - definition.limit
-    if (!limit && mayRemove()) return "This removes the limit. Only the rates and quotas then hold requests back."
-    if (isRateLimit(definition)) return hasBudgets(definition)
-      ? "This adds a limit on the permits held at once, and leaves the rate. To change the rate, use “Edit…”."
-      : "This adds a limit on the permits held at once."
-    if (!limit) return "Without a rate or a quota, a semaphore needs a limit."
+    if (!limit) return mayRemove() ? "This removes the limit." : "Enter a limit."
     if (definition.observe_only) return "It only observes, so the new limit holds nobody back."
-    if (over > 0) return `${count(over)} over: no grants until ${count(over)} come back; nobody is cut off.`
-    return more > 0 && waiting ? `${plural(more, "permit")} more for those who wait, at once.` : `${count(-over)} of ${count(limit)} will be free.`
+    if (over > 0) return `${count(over)} over: no grants until ${plural(over, "permit comes", "permits come")} back; nobody is cut off.`
+    return `${count(in_use + cooling)} of ${plural(limit, "permit")} ${in_use + cooling === 1 ? "is" : "are"} taken now.`
   }
   const Body = () => {
     const [limit, setLimit] = useState(shownLimit(inForce(seen).definition))
     return html`<${Limit} value=${limit} required=${!mayRemove()} hint=${mayRemove() && "Empty: no limit"}
         onInput=${e => setLimit(e.target.value && Number(e.target.value))} />
+      ${limit > 0 && isRateLimit(seen.definition) && html`<p>This adds a limit on the permits that all holders have at once.
+        ${hasBudgets(seen.definition) && " To change the rate, use “Edit…”."}</p>`}
       <p aria-live="polite">${outcome(limit)}</p><${Declares} of=${seen} />`
   }
   const run = async ({limit}) => {
@@ -132,9 +135,8 @@ export function undeclare(semaphore) {
   const seen = seenIn("semaphores", semaphore)
   ask({
     title: `Hand ${seen.name} back to its callers?`,
-    body: html`<p>The limit and the rate that its callers name apply again. Holders, waiters and the balance stay.</p>
-      <p>While anybody holds or waits, no request raises the limit or removes the rate. If you have lowered the limit or added a rate, undo that first.</p>
-      <p>Without a declaration, it disappears after an hour without use. Requests that name neither a limit nor a rate then fail.</p>`,
+    body: html`<p>Holders, waiters and the balance stay. If it keeps your limit or your rate for now, the server says so.</p>
+      <p>Without a declaration, it disappears when nobody uses it. Requests that name neither a limit nor a rate then fail.</p>`,
     verb: "Undeclare it",
     run: () => save(seen, "POST", {}, {below: "/undeclare"}),
   })
@@ -159,12 +161,12 @@ export const createTemplate = () => ask({
 
 /** @param {any} template an item of the overview's templates */
 export function editTemplate(template) {
-  const {pattern, semaphores} = template
+  const {pattern} = template
   const seen = seenIn("templates", template)
   const {Form, run} = editorOf(seen)
   ask({
     title: `Edit ${pattern}`,
-    body: () => html`<p>A change applies to ${plural(semaphores, "semaphore")} at once.</p><${Form} />
+    body: () => html`<p>A change applies to all names that follow this template.</p><${Form} />
       <button type="button" class="link bad" onClick=${() => askToRemoveTemplate(seen)}>Delete this template…</button>`,
     verb: "Save the template",
     run,

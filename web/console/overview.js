@@ -148,7 +148,8 @@ export function Overview() {
     ${(chosen ? [chosen] : templates).some(t => t.definition.budgets || t.definition.share_budgets) && html`<p class="hint">
       The counts and lists may leave out idle names of templates. <code>permitd balances PATTERN</code> lists every name that has spent part of a budget.</p>`}
     ${q && html`<${FoundWaiters} q=${q} />`}
-    ${q && found + listed.length === 0 && html`<${Empty} title="No name has “${q}” in it">
+    ${q && found + listed.length === 0 && html`<${Empty} title="No name ${template && `of ${template} `}has “${q}” in it">
+      ${template && html`<a href=${link("", undefined, {q})}>Search all names</a>. `}
       <a href=${link("leases", undefined, {q})}>Look for it among holders and ids</a>
       ${", or "}<button class="link" onClick=${() => setQuery({q: "", template: ""})}>show all semaphores</button>.<//>`}
     ${chosen?.observed && html`<div class="sections"><${Observed} of=${chosen.observed} told=${state.told} who="Semaphore" /></div>`}

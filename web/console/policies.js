@@ -216,7 +216,8 @@ function Versions({policy}) {
     <div class="head"><h2>Versions of ${policy.name}</h2><p>A binding follows the active version, unless it is pinned.</p></div>
     <ul class="versions">${[active, ...newestFirst(others)].map((v, i) => html`<li key=${v.sha256}>
       <span class="mono" title=${v.sha256}>${short(v.sha256)}</span>
-      <span>${i === 0 && html`<b>active</b>, `}${v.sha256 === policy.rollback_sha256 && "active before, "}uploaded <${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v).length > 0 && ", "}${uses(v)}</span>
+      <span>${i === 0 && html`<b>active</b>, `}${v.sha256 === policy.rollback_sha256 && "active before, "}uploaded <${Since} at=${new Date(v.at)} ago=" ago" />${v.by && ` by ${v.by}`}${uses(v).length > 0 && ", "}${uses(v)}
+        ${policy.rolled_back?.includes(v.sha256) && html`<${Tag} icon="warn">was rolled back<//>`}</span>
       ${may("operate") && html`<span class="actions">
         ${isRollback(policy, v) ? html`<button class="small" onClick=${() => askToRollBackAll(policy.name, v)}>Roll back to it…</button>`
           : i > 0 && html`<button class="small" onClick=${() => askToActivate(policy, v)}>Activate…</button>`}

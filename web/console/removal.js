@@ -31,9 +31,9 @@ async function describeSpending(semaphore) {
   return total ? `${plural(total, "tenant has", "tenants have")} spent part of a budget` : ""
 }
 
-/** @type {(spending: string) => unknown} */
-const warnOfSpending = spending => spending && warning(`A rate or a quota is in use: ${spending}. ` +
-  "What was spent is forgotten, so callers start again with a full budget.")
+/** @type {(spending: string, when?: string) => unknown} */
+const warnOfSpending = (spending, when = "") => spending &&
+  warning(`A rate or a quota is in use: ${spending}. What was spent is forgotten${when}.`)
 
 const TypeName = () => html`<${Field} name="typed" label="Type its name to delete it anyway" required />`
 
@@ -46,20 +46,21 @@ function checkTypedName({typed}, name) {
 export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
   const {name} = seen
   const [present, templates] = await Promise.all([read("semaphores", name), readTemplates()])
-  const {in_use: inUse, waiting, balances} = present.status
+  const {leases, waiting, balances} = present.status
   const hasTemplate = templates.some(template => matches(template.name, name))
   const followsAgain = present.declared && hasTemplate
-  const breaks = !followsAgain && inUse + waiting > 0
+  const breaks = !followsAgain && leases + waiting > 0
   const spending = followsAgain ? "" : await describeSpending(present)
   const needsName = breaks || Boolean(spending)
   const idle = balances || present.definition.share_budgets
     ? "Nobody holds a permit or waits, and its budgets are full right now. Callers may still use its rates or quotas."
     : "Nobody uses it."
   const outcome = followsAgain
-    ? html`<p>Its own settings are deleted, and it follows its template. Holders, waiters and balances stay.</p>`
+    ? html`<p>Its own settings are deleted, and it follows its template. Holders keep their leases.
+      ${" "}A balance stays only if the template has a budget of the same name.</p>`
     : html`
-      ${breaks && warning(`${plural(inUse, "permit is", "permits are")} in use and ` +
-        `${plural(waiting, "request waits", "requests wait")}. All of them are told that the semaphore is gone.`)}
+      ${breaks && warning(`It has ${plural(leases, "lease")} and ${plural(waiting, "waiting request")}. ` +
+        "Deleting it breaks its leases, and empties its queue.")}
       ${warnOfSpending(spending)}
       ${!needsName && html`<p>${idle}</p>`}
       <p>${hasTemplate ? "The next request creates it again from its template."
@@ -98,9 +99,10 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) =
     title: `Delete ${seen.name}?`,
     body: () => html`
       ${warning(hasWider ? "Its names then follow a wider template, which has its own limits."
-        : "Requests for its names then fail, unless they name a limit or a rate, or another template matches.")}
-      ${warnOfSpending(spending)}
-      ${spending && hasWider && html`<p>A balance stays only if the wider template has a budget of the same name.</p>`}
+        : "Requests for its idle names then fail, unless they name a limit or a rate, or another template matches.")}
+      ${warnOfSpending(spending, hasWider ? ", unless the wider template has a budget of the same name" : " once a name is idle")}
+      ${!hasWider && html`<p>Names with holders or waiters keep their settings and balances until they are idle,
+        ${" "}or <a href="docs/stepping-in#after-a-template" target="_blank">go back to their callers</a>.</p>`}
       ${seen.definition.paused && [
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
         warning(`${waiters}, unless another template matches. So do new requests for a name that still has holders.`),

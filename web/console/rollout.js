@@ -1,10 +1,11 @@
 // The dialogs that change which version of a policy decides: activate, enforce and roll back.
 // Each says beforehand whose requests it affects. None moves a pin without naming it.
+import {useState} from "preact/hooks"
 import {conflict, read, save, saveOnce, seenIn} from "./conflicts.js"
 import {Configuration, short} from "./decisions.js"
 import {ask, askAfter} from "./dialog.js"
 import {api, at, unshownWarnings, useTopic} from "./live.js"
-import {bindingOf, idOf, isList, isRepeated, patchOfStep, policyNames, stepFor, stepsOf} from "./steps.js"
+import {bindingOf, idOf, isList, isRepeated, patchOfStep, policyNames, replacedAt, stepFor, stepsOf} from "./steps.js"
 import {capitalized, exact, html, Icon, Name, Pairs} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string, step?: number}} User an item of used_by */
@@ -19,6 +20,7 @@ import {capitalized, exact, html, Icon, Name, Pairs} from "./ui.js"
  * @property {string} name
  * @property {Version[]} versions the active version first
  * @property {string} [rollback_sha256] the version that was active before, unless a binding was rolled back from it
+ * @property {string[]} [rolled_back] the versions from which the policy or a binding was rolled back
  * @property {User[]} used_by
  * @property {Result[]} [results]
  * @property {object} [builtin]
@@ -32,7 +34,7 @@ export const readOwner = user => read(user.template ? "templates" : "semaphores"
 /**
  * Changes the step that user names, or the only policy of owner. Only its number tells a repeated policy apart, and a
  * colleague's change may have moved it. So the person must then start again after a conflict.
- * @type {(owner: Seen, user: User, change: Binding) => Promise<any>}
+ * @type {(owner: Seen, user: {step?: number}, change: Binding) => Promise<any>}
  */
 export function saveStep(owner, user, change) {
   const {policy} = owner.definition
@@ -52,9 +54,38 @@ const list = users => users.map(user => (user.shadow ? "the shadow of " : "") + 
 /** @type {(version?: string | null) => string} says which version a binding uses */
 export const versionText = version => version ? `pinned to ${short(version)}` : "follows the active version"
 
-/** @param {{name: string, label: string, value?: string, options: Record<string, string>}} props options are texts by value */
-export const Choice = ({name, label, value, options}) => html`<label class="field"><span>${label}</span><select name=${name}>
+/**
+ * options has texts by value. With a prompt, nothing is preselected, and the person must choose.
+ * @param {{name: string, label: string, value?: string, prompt?: string, options: Record<string, string>}} props
+ */
+export const Choice = ({name, label, value, prompt, options}) => html`<label class="field"><span>${label}</span>
+  <select name=${name} required=${Boolean(prompt)}>${prompt && html`<option value="">${prompt}</option>`}
   ${Object.entries(options).map(([option, text]) => html`<option value=${option} defaultSelected=${option === value}>${text}</option>`)}</select></label>`
+
+/**
+ * Asks where the policy name goes, unless it is bound exactly once. It preselects no choice that removes something.
+ * @param {{name: string, bound?: Binding, onChoice: (place: string) => void}} props
+ */
+export function Place({name, bound, onChoice}) {
+  const own = stepsOf(bound).flatMap((step, i) => step.name === name ? [[i + 1, `Replace step ${i + 1}`]] : [])
+  if (!bound || own.length === 1) return null
+  const names = policyNames(bound)
+  const additions = {last: `Add this one after ${names}`, first: `Add this one before ${names}`}
+  const choice = own.length ? {label: `The list is ${names}`, prompt: "Choose a step", options: Object.fromEntries(own)}
+    : isList(bound) ? {label: "Its place in the list", options: additions}
+    : {label: "It has a policy already", options: {...additions, "": `Replace ${names}`}}
+  return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
+    <${Choice} name="step" ...${choice} /></div>`
+}
+
+/**
+ * Names the binding that next replaces, if any, and shows the configuration that is lost with it.
+ * @param {{of?: Binding, next: Binding, owner: User & Seen, role: string}} props
+ */
+export const Replaces = ({of, next, owner, role}) => of && html`
+  <p>This replaces the ${isList(owner.definition[role]) ? "step" : role} ${of.name} of ${title(owner)}.</p>
+  ${of.config && of.config !== next.config && html`<p>This configuration is deleted:</p>
+    <p class="mono output">${of.config}</p>`}`
 
 /** @type {Record<string, string>} */
 export const onFault = {"": "deny the request", allow_requested: "allow what it asked for", unavailable: "answer 503, to be retried"}
@@ -204,7 +235,8 @@ export const askToRollBack = askAfter(async (policy, user, forAll) => {
   const later = policy.versions.filter(v => !forAll && !earlier.includes(v) && v !== versionOf(policy, user.version))
   const versions = [...earlier, ...later]
   const label = (/** @type {Version} */ v) => short(v.sha256) + (v === policy.versions[0] ? ", the active version"
-    : v.sha256 === policy.rollback_sha256 ? ", active before" : later.includes(v) ? ", a later upload" : "")
+    : v.sha256 === policy.rollback_sha256 ? ", active before" : later.includes(v) ? ", a later upload" : "") +
+    (policy.rolled_back?.includes(v.sha256) ? ", was rolled back" : "")
   const activates = !forAll && !user.version && followers(policy).length === 1
   const deciding = decidedByActive(policy)
   const offersAll = !forAll && deciding.length > 1 && deciding.includes(user)
@@ -360,22 +392,22 @@ function activateAndUnpin(policy, user, sha256, owner) {
 export const askToEnforce = askAfter(async (policy, comparison) => {
   const owner = await readOwner(comparison)
   const {policy: bound, shadow} = owner.definition
-  const present = stepFor(bound, policy.name)
-  const step = isList(bound) ? present ? "same" : "last" : undefined
-  const number = isList(bound) ? stepsOf(bound).findIndex(other => other.name === policy.name) + 1 : undefined
-  const user = {...comparison, step: number} // This is the binding that the shadow becomes.
   const sha256 = shadow?.name === policy.name && versionOf(policy, shadow.version)?.sha256
   if (!sha256) throw new Error(`Somebody has removed or replaced the shadow of ${title(comparison)}.`)
   const {name, config = "", on_fault = "", timeout = null, isolation = ""} = shadow // A PATCH keeps what it does not name.
-  const staysPinned = Boolean(present?.version) && !policy.builtin
-  const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
-  const activates = Boolean(version) && !staysPinned
-  const replaced = present && `, in place of ${present.name === name ? "the present binding" : present.name}`
-  const role = step === "last" ? `the last policy, after ${policyNames(bound)}`
-    : step ? `the step ${name} of the list ${policyNames(bound)}` : `the policy${replaced ?? ""}`
-  return guarded(policy, {
-    title: `Enforce ${name} ${short(sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
-    body: html`<p>The shadow ends and becomes ${role}. Leases keep the weight they have.</p>
+  const planFor = (/** @type {string | undefined} */ place) => {
+    const replaced = replacedAt(bound, name, place)
+    const number = Number(place) || stepsOf(bound).findIndex(step => step.name === name) + 1
+    const user = {...comparison, step: isList(bound) ? number : undefined} // This is the binding that the shadow becomes.
+    const staysPinned = Boolean(replaced?.version) && !policy.builtin
+    const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
+    return {replaced, user, version, activates: Boolean(version) && !staysPinned}
+  }
+  const Body = () => {
+    const [place, setPlace] = useState(/** @type {string | undefined} */ (undefined))
+    const {replaced, user, version, activates} = planFor(place)
+    return html`<p>The shadow becomes a policy that decides. Leases keep the weight they have.</p>
+      <${Place} name=${name} bound=${bound} onChoice=${setPlace} />
       <${Pairs} of=${{
         Version: !activates && versionText(version),
         Configuration: config && html`<span class="mono output">${config}</span>`,
@@ -383,10 +415,16 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
         Timeout: timeout ?? "50ms",
         Isolation: isolations[isolation] ?? isolations[""],
       }} />
+      <${Replaces} of=${replaced} owner=${{...owner, ...comparison}} role="policy" next=${shadow} />
       ${activates && html`<${Reach} policy=${policy} user=${user} />`}
-      ${decidesAlike(policy, present, shadow) && html`<${NoChange}>
-        The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`,
-    run: async ({reach}, presentPolicy) => {
+      ${decidesAlike(policy, replaced, shadow) && html`<${NoChange}>
+        The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`
+  }
+  return guarded(policy, {
+    title: `Enforce ${name} ${short(sha256)} on ${title(comparison)}?`, verb: "Enforce the version",
+    body: Body,
+    run: async ({reach, step}, presentPolicy) => {
+      const {user, version, activates} = planFor(step)
       const binding = {name, version, config, on_fault, timeout, isolation, step}
       if (reach === "all") await checkConfigurations(policy, sha256, otherFollowers(policy, user))
       const saved = await saveOnce(owner, "PATCH", {policy: patchOfStep(bound, binding), shadow: null})

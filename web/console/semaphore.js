@@ -157,6 +157,9 @@ function DecisionLinks({policy}) {
   return html`See the decisions of ${names.map((name, i) => html`${i > 0 && " or "}<a href=${toDecisions(name)}>${name}</a>`)}.`
 }
 
+/** @type {(lease: any) => boolean} A limiter's later admission of a web request has a lease without permits. */
+const hasPermits = lease => lease.permits[0].weight > 0
+
 // Answer says in a sentence how a semaphore is.
 function Answer({of, leases}) {
   const {status: st, definition: d, told} = of
@@ -180,7 +183,7 @@ function Answer({of, leases}) {
   if (st.disabled >= d.limit) return html`<b class="warn">All slots are disabled.</b>${waiting}`
   if (st.held_long) return html`<b>Held unusually long.</b>${waiting} The oldest holder is alive, but does not release.`
   if (st.available === 0 && addedLimitUse(st)) return html`<b>Full</b> for the requests that name a limit.${waiting}`
-  if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases} all=${leases.length === st.leases} />`
+  if (st.available === 0) return html`<b>Full.</b>${waiting} <${NextEnd} leases=${leases.filter(hasPermits)} all=${leases.length === st.leases} />`
   if (st.throttled) {
     const cause = isListed(st.throttled) ? "the rate limit was reached" : `the budget ${st.throttled} was short`
     return html`<b>Throttled.</b>${waiting ? `${waiting} ${whyWaiting(of)}` : ` Nobody waits. Requests were refused in the last minute: ${cause}.`}`
@@ -253,8 +256,9 @@ function Slots({of, n}) {
 const SlotNumbers = ({n}) => html`<span class="numbers" aria-label="Slots">
   ${Array.from({length: n}, (_, i) => html`<span>${n > 10 && i % 2 ? "" : i}</span>`)}</span>`
 
-/** @type {(of: {share?: string, revoked?: boolean, uncollected?: boolean, over_limit?: boolean}) => unknown} what stands behind the name of a holder or waiter */
-export const badges = ({share, revoked, uncollected, over_limit: over}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
+/** @type {(of: Record<string, any>) => unknown} what stands behind the name of a holder or waiter */
+export const badges = ({share, revoked, uncollected, over_limit: over, permits}) => html`${share && html` <span class="shadow" title="Its tenant"><${Name} of=${share} /></span>`}
+  ${permits[0]?.weight === 0 && html` <span class="shadow" title="It was granted within another lease">no permits</span>`}
   ${uncollected && html` <span class="shadow" title="Its client polls, and has not asked again yet">uncollected</span>`}
   ${revoked && html` <span class="shadow">revoked</span>`}${over && html` <span class="shadow">over the limit</span>`}`
 
@@ -283,8 +287,8 @@ const holderColumns = (name, n, named, usual, heldLong, mayBreak) => [
 export const breakColumn = nameOf => ({
   title: "Revoke or break", unseen: true, class: "right at-5", width: 100,
   cell: l => {
-    const [verb, end] = l.revoked || l.cooling ? ["Break", breakLease] : ["Revoke", revokeLease]
-    return html`<button class="small quiet" aria-label="${verb} the lease of ${l.holder}" onClick=${() => end(l, nameOf(l))}>${verb}…</button>`
+    const [verb, end] = l.revoked ? ["Break", breakLease] : ["Revoke", revokeLease]
+    return !l.cooling && html`<button class="small quiet" aria-label="${verb} the lease of ${l.holder}" onClick=${() => end(l, nameOf(l))}>${verb}…</button>`
   },
 })
 

@@ -1,6 +1,6 @@
 // The form with the settings of a semaphore or a template, and the definition that it stands for.
 import {useState} from "preact/hooks"
-import {rebase, save} from "./conflicts.js"
+import {readAgain, rebase, save} from "./conflicts.js"
 import {fieldsOf, unchanged} from "./dialog.js"
 import {hasBudgets, isRateLimit, limitMax, readableRate} from "./rates.js"
 import {integer, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
@@ -168,7 +168,7 @@ const withoutImpliedLimit = (edited, before) => edited.slots && edited.limit ===
 
 /**
  * editorOf returns the form of a semaphore or a template, and the function that saves it. After a conflict, the form
- * shows the colleague's definition with the person's edits, so what it shows is always what it saves.
+ * shows the colleague's definition with the person's edits, so what it shows is what it saves.
  * @param {import("./conflicts.js").Seen} seen
  */
 export function editorOf(seen) {
@@ -182,7 +182,11 @@ export function editorOf(seen) {
     if (shown === seen.definition && editedFields(fields, shown).length === 0) return didNothing
     const before = seen.definition
     const edited = definitionOf(fields, shown)
-    const {rev} = await save(seen, "PUT", withoutImpliedLimit(edited, before)).catch(error => {
+    // Callers replace their rate and their limit without a new revision. So the edits go on top of those.
+    const isLeftToCallers = seen.status && !seen.declared && !seen.status.template
+    const present = isLeftToCallers ? await readAgain(seen) : seen
+    const next = withoutImpliedLimit(rebased(before, edited, present.definition), present.definition)
+    const {rev} = await save(seen, "PUT", next).catch(error => {
       if (error.changes) shown = rebased(before, edited, seen.definition)
       throw error
     })

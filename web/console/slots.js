@@ -17,7 +17,7 @@ import {faint, html, Name, Tag} from "./ui.js"
 function toggleSlot(semaphore, slot) {
   const seen = seenIn("semaphores", semaphore)
   const enables = seen.definition.disabled_slots?.includes(slot)
-  const [verb, outcome] = enables ? ["Enable", "It can be granted again at once."]
+  const [verb, outcome] = enables ? ["Enable", "It can be granted again."]
     : ["Disable", "It is not granted again. A holder keeps it until the lease ends."]
   ask({
     title: `${verb} ${slot}?`, body: html`<p>${outcome}</p><${Declares} of=${seen} />`, verb: `${verb} the slot`,

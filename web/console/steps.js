@@ -30,16 +30,29 @@ export function stepFor(binding, name, number) {
 }
 
 /**
- * Returns the field policy of a PATCH that changes the step which stepFor finds. With the step "remove", it removes that.
+ * Returns the binding that a new binding of the policy name replaces, if any. place is what a person has chosen:
+ * "first", "last", "" to replace a single other policy, or the number of a step that has the same policy.
+ * @type {(binding: Binding | undefined, name: string, place?: string) => Binding | undefined}
+ */
+export function replacedAt(binding, name, place) {
+  if (isRepeated(binding, name)) return stepsOf(binding)[Number(place) - 1]
+  const present = stepFor(binding, name)
+  return present?.name === name || place === "" ? present : undefined
+}
+
+/**
+ * Returns the field policy of a PATCH that changes the step which stepFor finds. The change may have the field step,
+ * which is "remove", or a place as for replacedAt.
  * The server finds a step only by its name, so a list that repeats the name is sent whole.
  * @type {(binding: Binding | undefined, change: Binding, number?: number) => Binding | null}
  */
-export function patchOfStep(binding, {step: action = "same", ...change}, number) {
+export function patchOfStep(binding, {step: action, ...change}, number = Number(action)) {
+  if (action === "first" || action === "last") return {...change, step: action}
   if (!isList(binding)) return action === "remove" ? null : change
-  if (!isRepeated(binding, change.name)) return {...change, step: action}
+  if (!isRepeated(binding, change.name)) return {...change, step: action || "same"}
   const steps = stepsOf(binding)
-  const at = number ? number - 1 : steps.findIndex(step => step.name === change.name)
-  if (steps[at]?.name !== change.name) throw new Error(`Step ${number} is no longer ${change.name}. Nothing was changed.`)
+  const at = number - 1
+  if (steps[at]?.name !== change.name) throw new Error(`The steps of ${change.name} have moved. Nothing was changed.`)
   return action === "remove" ? steps.toSpliced(at, 1) : steps.with(at, {...steps[at], ...change})
 }
 

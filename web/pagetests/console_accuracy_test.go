@@ -106,7 +106,9 @@ func TestAFailedUploadSaysWhyOrThatItsResultIsUnknown(t *testing.T) {
 	upload("large.wasm", strings.Repeat("x", policies.ModuleMax+1), "gold")
 	v.waitForText("The body may have up to 8 MiB")
 	upload("blank.wasm", module, " ")
-	v.waitForText("blank.wasm was refused", "only of spaces")
+	v.waitForText("blank.wasm was refused", "begin or end with a space")
+	upload("twin.wasm", module, "gold ")
+	v.waitForText("twin.wasm was refused", "begin or end with a space")
 
 	v.loseAnswer(`request.method === "PUT"`)
 	upload("gold.wasm", module, "gold")

@@ -71,7 +71,7 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 		v.pictures("list-shadow")
 	}
 	v.clickBeside(".bindings", "shadow", "Enforce…")
-	v.waitForText("becomes the step gold of the list gold, builtin:weights.")
+	v.waitForText("This replaces the step gold of db.")
 	v.submitDialog("Enforce the version")
 	v.hasActive(versions[1], versions[1][:8])
 	s.assertDecisions(map[string]string{"db": "30"})
@@ -92,7 +92,7 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 	s.mustRequest("PATCH", "semaphores/db", `{"shadow":{"name":"builtin:shares","config":"attribute a\n* 0"}}`)
 	v.runActions(chromedp.Navigate(s.url + "/#/policies/builtin:shares"))
 	v.clickBeside(".bindings", "shadow", "Enforce…")
-	v.waitForText("becomes the last policy, after gold, builtin:weights.")
+	v.awaitField("step", "last")
 	v.waitUntil(`!document.querySelector(".comparison .later")`)
 	v.pictures("list-enforce")
 	v.submitDialog("Enforce the version")
