@@ -75,8 +75,8 @@ func TestAnAdvisedSpellingDoesWhatWasMeant(t *testing.T) {
 		{"consume new --rate 70/2h,15", `as in (\S+);`, "consume new --rate _", "get new --json", `"70/2h","burst":15`},
 		{"create new --rate 70/m;burst:5", asIn, "create new --rate _", "get new --json", `"70/1m","burst":5`},
 		{
-			"policy bind db builtin:hours --timeout 100", suchAs,
-			"policy bind db builtin:hours --timeout _", "get db --json", `"timeout":"100ms"`,
+			"policy bind db builtin:size --config 'rows 1' --timeout 100", suchAs,
+			"policy bind db builtin:size --config 'rows 1' --timeout _", "get db --json", `"timeout":"100ms"`,
 		},
 		{"create new 2/s", writeFlags, "create new _", "get new --json", `"rate":"2/1s"`},
 		{"consume new 2/s", writeFlags, "consume new _", "get new --json", `"rate":"2/1s"`},
