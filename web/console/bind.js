@@ -245,13 +245,17 @@ async function search(form, text) {
 
 /**
  * typed has the fields that the person has changed, and as typedOver the stored configuration that they saw then.
- * The chosen place is not among them, so that a choice which removes a policy never carries over to another target.
+ * It has the place only if that removes nothing, since it carries over to another target and past a conflict.
  * @param {{form: Form, target: Target, typed: Binding, onType: (fields: Binding) => void}} props
  */
 function Settings({form, target, typed, onType}) {
   const {policy, role, editing} = form
   const {definition} = target
-  const [place, setPlace] = useState(/** @type {string | undefined} */ (undefined))
+  const [place, setPlace] = useState(typed.step)
+  const choosePlace = (/** @type {string} */ step) => {
+    setPlace(step)
+    onType({step: step === "first" ? step : undefined})
+  }
 
   // The configuration comes only from a binding of this policy. The other settings come from the replaced binding.
   const number = editing?.step ?? Number(place)
@@ -273,7 +277,7 @@ function Settings({form, target, typed, onType}) {
   const type = (/** @type {any} */ {target: {name, value}}) =>
     onType({[name]: value, ...name === "config" && !("config" in typed) && {typedOver: config}})
   return html`
-    ${asksPlace && html`<${Place} name=${policy.name} bound=${definition.policy} onChoice=${setPlace} />`}
+    ${asksPlace && html`<${Place} name=${policy.name} bound=${definition.policy} value=${place} onChoice=${choosePlace} />`}
     <div onInput=${type}>
       <${Configuration} value=${next.config} />
       ${hidesConfig && html`<p>Your text replaces what ${title(target)} has now:</p>

@@ -94,8 +94,8 @@ export function resize(semaphore) {
     const [limit, setLimit] = useState(shownLimit(inForce(seen).definition))
     return html`<${Limit} value=${limit} required=${!mayRemove()} hint=${mayRemove() && "Empty: no limit"}
         onInput=${e => setLimit(e.target.value && Number(e.target.value))} />
-      ${limit > 0 && isRateLimit(seen.definition) && html`<p>This adds a limit on the permits that all holders have at once.
-        ${hasBudgets(seen.definition) && " To change the rate, use “Edit…”."}</p>`}
+      ${isRateLimit(seen.definition) && html`<p>A limit that you set here counts the permits of all holders.
+        ${hasBudgets(seen.definition) && " It leaves the rate, which you can change with “Edit…”."}</p>`}
       <p aria-live="polite">${outcome(limit)}</p><${Declares} of=${seen} />`
   }
   const run = async ({limit}) => {

@@ -64,9 +64,9 @@ export const Choice = ({name, label, value, prompt, options}) => html`<label cla
 
 /**
  * Asks where the policy name goes, unless it is bound exactly once. It preselects no choice that removes something.
- * @param {{name: string, bound?: Binding, onChoice: (place: string) => void}} props
+ * @param {{name: string, bound?: Binding, value?: string, onChoice: (place: string) => void}} props
  */
-export function Place({name, bound, onChoice}) {
+export function Place({name, bound, value, onChoice}) {
   const own = stepsOf(bound).flatMap((step, i) => step.name === name ? [[i + 1, `Replace step ${i + 1}`]] : [])
   if (!bound || own.length === 1) return null
   const names = policyNames(bound)
@@ -75,7 +75,7 @@ export function Place({name, bound, onChoice}) {
     : isList(bound) ? {label: "Its place in the list", options: additions}
     : {label: "It has a policy already", options: {...additions, "": `Replace ${names}`}}
   return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
-    <${Choice} name="step" ...${choice} /></div>`
+    <${Choice} name="step" value=${value} ...${choice} /></div>`
 }
 
 /**

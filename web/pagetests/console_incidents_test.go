@@ -127,10 +127,10 @@ func TestAnOperatorFreesTheStuckPermitOfADeadRunner(t *testing.T) {
 		v.pictures("why")
 		v.click("Close")
 		v.click("Revoke…")
-		v.waitForText("only when it renews", "free in 1 h 5", "break the lease")
+		v.waitForText("only when it renews", "The lease ends in 1 h 5", "break the lease")
 		v.pictures("revoke")
 		v.click("Break it at once instead…")
-		v.waitForText("the limit is exceeded")
+		v.waitForText("the limit can be exceeded")
 		v.typeInto("reason", "the runner is gone")
 		v.click("Break the lease")
 	}, func(i *incident) {

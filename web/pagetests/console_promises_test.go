@@ -30,7 +30,9 @@ func (v *browserTab) assertDialogLacks(texts ...string) {
 // assertSteps checks the configurations of the policies that a semaphore asks.
 func (p *permitd) assertSteps(name string, want ...string) {
 	p.t.Helper()
-	var sem struct{ Definition struct{ Policy client.Binding } }
+	var sem struct {
+		Definition struct{ Policy client.Binding }
+	}
 	if err := json.Unmarshal([]byte(p.mustRequest("GET", "semaphores/"+name, "")), &sem); err != nil {
 		p.t.Fatal(err)
 	}
