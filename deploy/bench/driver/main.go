@@ -25,6 +25,7 @@ func main() {
 	connections := flag.Int("connections", 1, "clients that the callers share")
 	text := flag.String("request", `{"Limit":1}`, "a client.Request as JSON")
 	names := flag.Int("names", 1, "semaphores that each caller lists")
+	kind := flag.String("call", "pair", "pair, or what to do instead: consume, or rest for a pair over REST")
 	flag.Parse()
 	var request client.Request
 	check(json.Unmarshal([]byte(*text), &request))
@@ -45,7 +46,8 @@ func main() {
 		var work sync.WaitGroup
 		for i := range took {
 			name := "bench" + strconv.Itoa(i)
-			work.Go(func() { took[i] = pairs(clients[i%len(clients)], name, withNames(request, name, *names), end) })
+			c, r, call := clients[i%len(clients)], withNames(request, name, *names), calls[*kind]
+			work.Go(func() { took[i] = repeat(end, func() { call(c, name, r) }) })
 		}
 		work.Wait()
 		seconds := time.Since(began).Seconds()
@@ -66,12 +68,29 @@ func withNames(r client.Request, name string, count int) client.Request {
 	return r
 }
 
-// pairs acquires and releases until end, at least once, and returns how long each pair of the two took.
-func pairs(c *client.Client, name string, r client.Request, end time.Time) (took []time.Duration) {
-	for began := time.Now(); began.Before(end) || took == nil; began = time.Now() {
+// calls has the values of the flag -call.
+var calls = map[string]func(c *client.Client, name string, r client.Request){
+	"pair": func(c *client.Client, name string, r client.Request) {
 		lease, err := c.Acquire(context.Background(), name, r)
 		check(err)
 		check(lease.Release())
+	},
+	"consume": func(c *client.Client, name string, r client.Request) {
+		_, err := c.Consume(context.Background(), name, r)
+		check(err)
+	},
+	"rest": func(c *client.Client, name string, r client.Request) {
+		grant, err := c.Grant(context.Background(), name, r)
+		check(err)
+		_, err = c.Release(context.Background(), grant.Secret, 0)
+		check(err)
+	},
+}
+
+// repeat calls do until end, at least once, and returns how long each call took.
+func repeat(end time.Time, do func()) (took []time.Duration) {
+	for began := time.Now(); began.Before(end) || took == nil; began = time.Now() {
+		do()
 		took = append(took, time.Since(began))
 	}
 	return took
