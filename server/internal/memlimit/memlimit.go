@@ -22,6 +22,7 @@ type Limit struct {
 	fromEnv int64
 	// mappedData and mappedAll are the bytes that the process had mapped at its start, as its two rlimits count them.
 	mappedData, mappedAll int64
+	pacer                 pacer
 }
 
 // New records GOMEMLIMIT and the memory that is mapped already. Call it once, early.

@@ -25,9 +25,19 @@ const (
 
 // Watch calls setLow whenever memory becomes low or stops being low, and every 10 s while it is low. While at least 80%
 // of the limit is in use, it calls shedLoad every 3 s. It calls Apply every 2 s, since the system's limits can change.
-// It returns when ctx ends, or at once if no limit is known.
+// It also paces the garbage collector. It returns when ctx ends, or at once if no limit is known.
 func (l *Limit) Watch(ctx context.Context, log *slog.Logger, setLow func(low bool), shedLoad func()) {
-	watch(ctx, log, l.Apply, inUse, setLow, shedLoad)
+	apply := func() int {
+		limit := l.Apply()
+		l.pacer.measure(limit)
+		return limit
+	}
+	used := func() int {
+		live := inUse()
+		l.pacer.pace(live)
+		return live
+	}
+	watch(ctx, log, apply, used, setLow, shedLoad)
 }
 
 func watch(ctx context.Context, log *slog.Logger, apply, used func() int, setLow func(low bool), shedLoad func()) {

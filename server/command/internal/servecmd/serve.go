@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"sync"
 	"syscall"
 	"time"
@@ -65,10 +64,7 @@ func New(version string) *cobra.Command {
 // serve starts a server step by step, and runs it until ctx ends or a signal comes.
 func (s *serveOptions) serve(ctx context.Context, stdout *cli.LogQueue, memory *memlimit.Limit) (err error) {
 	log := s.logger(s.stderr)
-	if os.Getenv("GOGC") == "" {
-		// This needs less memory than the usual 100: see the row "idle" of make bench.
-		debug.SetGCPercent(60)
-	}
+	memory.SaveMemory()
 
 	// 1. Read the flags, and the files that they name.
 	cfg, err := s.serverConfig(log, memory.Apply())
