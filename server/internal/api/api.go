@@ -11,6 +11,7 @@
 //	status.go               the present state of a semaphore
 //	nodes.go, events.go     the state of the cluster, and the audit log
 //	messages.go             the messages of the lease channel, and the features that it announces
+//	encode.go               the JSON of answers
 //	values.go               durations, amounts and other values with a syntax of their own
 //	problems.go             errors and their kinds
 //	refusals.go, guide.go   why a request got no permit, and which call a wrong guess may have meant
@@ -18,21 +19,6 @@
 //	redact_guest.go         what a guest, such as a web page, may not see
 //	presenter.go            the answers that depend on the server's state
 package api
-
-import (
-	"encoding/json"
-
-	"github.com/permitd/permitd/server/internal/parse"
-)
-
-// Encode returns v as a line of JSON that is safe to print on a terminal.
-func Encode(v any) []byte {
-	text, err := json.Marshal(v)
-	if err != nil {
-		panic(err) // Only a bug in one of this package's types can cause this.
-	}
-	return append(parse.PrintableJSON(text), '\n')
-}
 
 // List is one page of items.
 type List[T any] struct {

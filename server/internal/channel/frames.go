@@ -2,7 +2,7 @@ package channel
 
 import (
 	"bytes"
-	"encoding/json"
+	"cmp"
 	"errors"
 	"io"
 	"net/http"
@@ -296,13 +296,14 @@ func (c *channel) takePending() (queue []any, ping bool, reason *closeReason) {
 }
 
 // writeAll writes the messages, then a ping if one is due, and then a close frame if there is a reason.
-func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
+func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) (err error) {
 	if err := c.conn.SetWriteDeadline(time.Now().Add(httpio.StreamWriteTimeout)); err != nil {
 		return err
 	}
 	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
-	defer func() { _ = c.batched.Flush() }() // Frames are left in its buffer only if the loop below fails.
+	c.batched.ExpectMore(true) // Even one frame takes two writes if it is larger than the WebSocket's buffer.
+	defer func() { err = cmp.Or(err, c.batched.Flush()) }()
 	for i, m := range queue {
 		if e, ok := m.(queuedEvent); ok {
 			e.Refused = c.hub.presenter.VisibleRefusal(e.Refused, c.who.Load())
@@ -316,14 +317,15 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 			refused.Problem = api.VisibleProblem(refused.Problem, c.who.Load())
 			m = refused
 		}
-		if err := json.NewEncoder(buf).Encode(m); err != nil { // Encode adds the newline.
+		text, err := api.AppendJSON(buf.AvailableBuffer(), m)
+		if err != nil {
 			return err
 		}
+		buf.Write(append(text, '\n'))
 		more := i < len(queue)-1
 		if more && buf.Len() < frameFull && c.conn.Subprotocol() == httpio.LinesProtocol {
 			continue
 		}
-		c.batched.ExpectMore(more)
 		if err := c.conn.WriteMessage(websocket.TextMessage, buf.Bytes()[:buf.Len()-1]); err != nil {
 			return err
 		}
