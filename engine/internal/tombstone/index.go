@@ -19,6 +19,30 @@ type index []*generation
 type generation struct {
 	began  time.Duration
 	byHash map[uint64]entry // byHash has a tombstone under the hash of its ID, and under that of its key.
+	filter *filter          // filter is nil while byHash is small.
+}
+
+// A filter is a Bloom filter of all hashes that a generation has had. A new request looks for three tombstones that do
+// not exist, and in a large map each search waits several times for the memory. The filter's answer is in one word.
+// It has 512 KiB, and passes 7% of those searches on if a generation has 600,000 hashes.
+type filter [1 << 16]uint64
+
+// filterFrom is the number of hashes from which a generation has a filter.
+const filterFrom = 1 << 14
+
+// bitsOf returns the word of a hash, and its two bits in that word.
+func (f *filter) bitsOf(hash uint64) (word *uint64, bits uint64) {
+	return &f[uint16(hash)], 1<<(hash>>16%64) | 1<<(hash>>22%64)
+}
+
+func (f *filter) add(hash uint64) {
+	word, bits := f.bitsOf(hash)
+	*word |= bits
+}
+
+func (f *filter) lacks(hash uint64) bool {
+	word, bits := f.bitsOf(hash)
+	return *word&bits != bits
 }
 
 // An entry is a Tombstone together with what only the index knows. It does not embed the Tombstone, whose padding would
@@ -54,6 +78,9 @@ func (ix *index) dropBefore(g *generation) {
 // find returns the latest entry with this hash, and its generation. That is nil if there is no such entry.
 func (ix *index) find(hash uint64) (entry, *generation) {
 	for _, g := range slices.Backward(*ix) {
+		if g.filter != nil && g.filter.lacks(hash) {
+			continue
+		}
 		if e, ok := g.byHash[hash]; ok {
 			return e, g
 		}
@@ -75,7 +102,16 @@ func (g *generation) add(at time.Duration, tombstones []byte) {
 	addedMS := uint16(max(0, at-g.began+time.Millisecond-1).Milliseconds())
 	eachTombstone(tombstones, func(hash uint64, t Tombstone) {
 		g.byHash[hash] = entry{fingerprint: t.Fingerprint, ending: t.Ending, addedMS: addedMS}
+		if g.filter != nil {
+			g.filter.add(hash)
+		}
 	})
+	if g.filter == nil && len(g.byHash) >= filterFrom {
+		g.filter = new(filter)
+		for hash := range g.byHash {
+			g.filter.add(hash)
+		}
+	}
 }
 
 // remove deletes a tombstone, unless a later one with another value has replaced it.
