@@ -47,10 +47,10 @@ type part struct {
 	namedTokens atomic.Bool
 }
 
-// addPart adds a part for a user of l, unless the admission has one.
-func (a *Admission) addPart(l *Limiter, user string, call Call) error {
+// addPart fills p for a user of l, and adds it unless the admission has such a part.
+func (a *Admission) addPart(p *part, l *Limiter, user string, call Call) error {
 	semaphore, err := l.semaphoreOf(user)
-	p := &part{limiter: l, semaphore: semaphore, call: call}
+	*p = part{limiter: l, semaphore: semaphore, call: call}
 	if err == nil && !slices.ContainsFunc(a.parts, p.hasSameUser) {
 		a.parts = append(a.parts, p)
 	}
