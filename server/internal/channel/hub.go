@@ -173,6 +173,7 @@ func (hub *Hub) Open(w http.ResponseWriter, r *http.Request, _ *auth.Principal) 
 		holder:    hub.trustedProxies.HolderOf(r, who, semaphore.ViaChannel),
 		revocable: UnderstandsRevoke(r),
 	}
+	c.holder.Name = c.holder.DefaultName() // Otherwise each request without a holder would build that name.
 	c.who.Store(who)
 	c.writerProgress.L = &c.mu
 	const ignoreAllowance = false
