@@ -32,6 +32,11 @@ var clientBugs = []struct{ name, file, right, wrong string }{
 	{"a revocation keeps the validity", "answers.go", "l.trustedUntil = 0", "if !MUTANT { l.trustedUntil = 0 }"},
 	{"an expired lease is not released", "state.go", "&& !l.renewalsEnded", "&& !MUTANT && !l.renewalsEnded"},
 	{"a status of 500 ends a lease", "answers.go", "|| p.Status >=", "|| !MUTANT && p.Status >="},
+	{
+		"a message in the welcome's frame is dropped", "connection.go",
+		"frame := bytes.NewBuffer(conn.afterWelcome)", "frame := bytes.NewBuffer(conn.afterWelcome); if MUTANT { frame.Reset() }",
+	},
+	{"messages share a frame without agreement", "connection.go", "if joins &&", "if (MUTANT || joins) &&"},
 	{"a lease that has moved is settled", "state.go", "if l.lost != nil &&", "if !MUTANT && l.lost != nil &&"},
 }
 
