@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
@@ -14,7 +15,11 @@ import (
 func (b *bench) absentPollers() {
 	const count = 10_000
 	ctx := context.Background()
-	crowded, plain := b.startServer(b.startNodes()...), b.startServer(b.startNodes()...)
+	// Without GOGC, the garbage that any busy server keeps would hide the memory of the pollers.
+	start := func() *process {
+		return b.launch(&process{program: os.Args[0], env: []string{"GOGC=60"}}, "serve", b.storeFlags(b.startNodes()))
+	}
+	crowded, plain := start(), start()
 	c := b.client(crowded.url)
 	_, err := c.Grant(ctx, "full", client.Request{Limit: 1, TTL: time.Hour})
 	b.check(err)
