@@ -11,16 +11,22 @@ import java.util.Map;
 final class Settlement {
     private volatile Map<String, Long> usedByBudget = Map.of();
     private volatile String backoff = "";
+    private volatile boolean usedFollows;
 
-    synchronized void setUsed(String budget, long amount) {
+    synchronized void setUsed(Map<String, Long> used) {
         Map<String, Long> changed = new HashMap<>(usedByBudget);
-        changed.put(budget, amount);
+        changed.putAll(used);
         Message.checkSendable(changed);
         usedByBudget = changed;
     }
 
     void setBackoff(Duration pause) {
         backoff = Message.duration(pause);
+    }
+
+    /** Says whether a second release may bring the real costs. */
+    void setUsedFollows(boolean follows) {
+        usedFollows = follows;
     }
 
     boolean isEmpty() {
@@ -31,6 +37,8 @@ final class Settlement {
     void addTo(Map<String, Object> release) {
         if (!usedByBudget.isEmpty()) {
             release.put("used", usedByBudget);
+        } else if (usedFollows) {
+            release.put("used_follows", true);
         }
         if (!backoff.isEmpty()) {
             release.put("backoff", backoff);
