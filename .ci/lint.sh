@@ -72,8 +72,8 @@ tsc_only() {
 }
 
 lint_java() {
-	# Its own output directory, because tests may run Maven at the same time.
-	check mvn -B -q -f deploy/clients/java -Dpermitd.target="$PWD/deploy/clients/java/target/lint" test-compile checkstyle:check
+	# Its own output directories, because tests may run Maven at the same time.
+	check mvn -B -q -f deploy/clients -pl java,spring -Dpermitd.target=target/lint -Dpermitd.spring.target=target/lint test-compile checkstyle:check
 }
 
 lint_scripts() {

@@ -96,8 +96,9 @@ install_libraries() {
 	sed -n '/^<project>/,/^<\/project>/p' web/docs/java.md >"$scratch/manual/pom.xml"
 	echo 'class EmptyTest { @org.junit.jupiter.api.Test void passes() {} }' >"$scratch/manual/src/test/java/EmptyTest.java"
 	mvn -B -q -f "$scratch/manual" test
-	rm -rf "$venv/spring"
-	mvn -B -q -f web/testdata/projects/spring.xml dependency:copy-dependencies -DoutputDirectory="$venv/spring"
+	mvn -B -q -f deploy/clients/spring -Dpermitd.spring.target="$scratch/starter" -DskipTests install dependency:copy-dependencies
+	cp web/testdata/projects/spring.xml "$scratch/manual/pom.xml"
+	mvn -B -q -f "$scratch/manual" test
 	if has cargo; then (cd "$scratch" && cargo new -q policy && cd policy && cargo add -q serde_json@1 && cargo fetch -q); fi
 	assemblyscript=$(grep -o 'assemblyscript@[0-9.]*' policies/starter.go)
 	npm exec --yes --package="$assemblyscript" -- asc --version >/dev/null
@@ -135,9 +136,9 @@ if [ "$purpose" = all ]; then
 	if has_version Rust 1.100 rustc && ! has_wasm_target; then
 		plan install_wasm_target "with rustup: Rust's target wasm32-unknown-unknown"
 	fi
-	libraries=$(echo "$versions" | cat - deploy/clients/java/pom.xml web/testdata/projects/spring.xml | cksum)
+	libraries=$(echo "$versions" | cat - deploy/clients/java/pom.xml deploy/clients/spring/pom.xml web/testdata/projects/spring.xml | cksum)
 	if $packages && $maven && ! grep -qsx "$libraries" "$venv/libraries"; then
-		plan install_libraries "into ~/.m2: permitd's Java client, and the tests' Java libraries. Into ~/.cargo: the crate serde_json"
+		plan install_libraries "into ~/.m2: permitd's Java client and Spring Boot starter, and the tests' Java libraries. Into ~/.cargo: the crate serde_json"
 	fi
 fi
 

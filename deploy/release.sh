@@ -1,6 +1,6 @@
 #!/bin/sh
-# Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jar and its sources,
-# an SBOM and checksums. Needs Go, Python with pip, npm, Java and Maven.
+# Puts a release into dist/: an archive for each system, the source with the Dockerfile, the wheel, the npm tarball, the jars of the Java
+# library and the Spring Boot starter with their sources, an SBOM and checksums. Needs Go, Python with pip, npm, Java and Maven.
 # The version is $RELEASE_TAG. Without it, git describe chooses among the tags of the commit, and may pick a release candidate.
 #
 # release.sh --host DIR VERSION is the quick form for tests: for this system only, from Go's usual build cache, and without an SBOM.
@@ -22,20 +22,21 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 git archive --prefix="permitd_$version/" -o "$dist/permitd_${version}_source.tar.gz" HEAD
-git ls-files deploy/clients/python deploy/clients/java web/static | tar -cf - -T - | tar -xf - -C "$work"
-python=$work/deploy/clients/python java=$work/deploy/clients/java js=$work/web/static
-mkdir -p "$java/src/main/resources/META-INF"
-for package in "$python" "$js" "$java/src/main/resources/META-INF"; do cp LICENSE "$package"; done
+git ls-files deploy/clients/python deploy/clients/.mvn deploy/clients/pom.xml deploy/clients/java deploy/clients/spring web/static LICENSE | tar -cf - -T - | tar -xf - -C "$work"
+python=$work/deploy/clients/python java=$work/deploy/clients/java spring=$work/deploy/clients/spring js=$work/web/static
+for package in "$python" "$js"; do cp LICENSE "$package"; done
 # Between tags the packages keep the version of their sources: pip and npm refuse what git describe prints.
 if echo "$version" | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+(-(alpha|beta|rc)\.?[0-9]+)?'; then
-	sed -i.bak -E "s/^(version = \"|  \"version\": \"|  <version>)[^\"<]+/\\1$version/" "$python/pyproject.toml" "$js/package.json" "$java/pom.xml"
+	sed -i.bak -E "s/^(version = \"|  \"version\": \"|  <version>)[^\"<]+/\\1$version/" "$python/pyproject.toml" "$js/package.json" "$java/pom.xml" "$spring/pom.xml"
 fi
 python3 -m pip wheel -q --no-deps --wheel-dir "$dist" "$python"
 (cd "$dist" && npm pack --loglevel=error "$js" >/dev/null)
-mvn -B -q -f "$java" -Dmaven.test.skip package
+mvn -B -q -f "$work/deploy/clients" -Dmaven.test.skip package
 # Users install permitd-*.jar, which must match only one file.
 mv "$java"/target/permitd-*-sources.jar "$dist/permitd_${version}_java_sources.jar"
 cp "$java"/target/permitd-*.jar "$dist"
+mv "$spring"/target/permitd-*-sources.jar "$dist/permitd_${version}_spring_sources.jar"
+mv "$spring"/target/permitd-*.jar "$dist/permitd_${version}_spring.jar"
 
 for system in $systems; do
 	os=${system%/*} arch=${system#*/} kind=tar.gz

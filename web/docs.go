@@ -31,7 +31,7 @@ var contents = []struct {
 	{"Start", []string{"index", "tutorial", "limits"}},
 	{"Concepts", []string{"semaphores", "leases", "queue", "rates", "tenants", "retries", "policies", "guarantees"}},
 	{"Calling permitd", []string{"run", "clients", "python", "javascript", "go", "java", "api", "channel", "explorer"}},
-	{"Guides", []string{"web-routes", "scripts", "proxy", "model-apis", "policy-writing"}},
+	{"Guides", []string{"web-routes", "spring", "scripts", "proxy", "model-apis", "policy-writing"}},
 	{"Operating", []string{
 		"operating", "redis", "security", "monitoring", "alerts", "troubleshooting", "stepping-in", "data-loss",
 		"moving", "upgrading", "performance",

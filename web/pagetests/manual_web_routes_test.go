@@ -1,7 +1,6 @@
 package pagetests
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,15 +14,12 @@ func TestEachFrameworkLimitsARouteAsTheManualSays(t *testing.T) {
 	t.Parallel()
 	const page, transcript = "../docs/web-routes.md", "../testdata/projects/web-routes.md"
 	const venv = "../../deploy/clients/.venv/bin/"
-	const springLinesMax, fragmentLinesMax = 15, 10
-	testenv.Need(t, "curl", "java", "javac", "node", venv+"python")
-	if _, err := os.Stat(venv + "../spring"); err != nil {
-		testenv.Missing(t, "Spring's libraries")
-	}
+	const fragmentLinesMax = 10
+	testenv.Need(t, "curl", "node", venv+"python")
 	root, err := filepath.Abs("../..")
 	testenv.NoError(t, err)
 	r := newReader(t, build(t))
-	r.env = append(r.env, "SRC="+root, "JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC")
+	r.env = append(r.env, "SRC="+root)
 	r.openShell()
 
 	fragments := map[string]string{}
@@ -34,12 +30,6 @@ func TestEachFrameworkLimitsARouteAsTheManualSays(t *testing.T) {
 				t.Errorf("line %d: the fragment has %d lines, want at most %d", b.line, lines, fragmentLinesMax)
 			}
 			fragments[b.language] += b.text
-		case b.language == "java":
-			if lines := strings.Count(b.text, "\n"); lines > springLinesMax {
-				t.Errorf("the recipe for Spring has %d lines, want at most %d", lines, springLinesMax)
-			}
-			b.note = "recipe.txt"
-			r.follow(b)
 		case b.language == "python", b.language == "js":
 			r.follow(b)
 		}

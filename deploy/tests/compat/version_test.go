@@ -12,6 +12,7 @@ func TestTheProgramAndEveryPackageHaveTheSameVersion(t *testing.T) {
 	for file, before := range map[string]string{
 		"deploy/clients/python/pyproject.toml": `version = "`,
 		"deploy/clients/java/pom.xml":          `<version>`,
+		"deploy/clients/spring/pom.xml":        `<version>`,
 		"web/static/package.json":              `"version": "`,
 		"deploy/kubernetes/kustomization.yaml": `newTag: `,
 		"CHANGELOG.md":                         `## `,

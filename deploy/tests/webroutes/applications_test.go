@@ -1,4 +1,5 @@
-// Package webroutes tests the limiters of the Python, JavaScript and Go libraries in real web frameworks.
+// Package webroutes tests the limiters of the Python, JavaScript and Go libraries in real web frameworks, and the Spring
+// Boot starter.
 //
 // Each framework has a small application in testdata or in go_application_test.go, which runs in two processes. All
 // scenarios share those, because a framework is slow to start. Each scenario has a permitd server of its own. To add a
@@ -73,7 +74,7 @@ const tools = "../../clients/.venv/bin/"
 type framework struct {
 	name string
 	// command starts one process. In its words, ADDRESS stands for the host:port, and PORT for the port of 127.0.0.1.
-	// SELF is the test binary.
+	// NUMBER is the number of the process, which is 0 or 1. SELF is the test binary.
 	command string
 	// noticesLeaving says that a request leaves the queue when its caller disconnects.
 	noticesLeaving bool
@@ -132,11 +133,14 @@ func TestALimiterGuardsARoute(t *testing.T) {
 }
 
 func (f framework) runScenarios(t *testing.T) {
-	apps := f.start(t)
 	list := scenarios
 	if f.testsAccounts {
 		list = slices.Concat(scenarios, accountScenarios)
 	}
+	f.run(t, f.start(t), list)
+}
+
+func (f framework) run(t *testing.T, apps [2]application, list []scenario) {
 	for _, s := range list {
 		t.Run(s.name, func(t *testing.T) {
 			if !s.runsAlone {
@@ -158,7 +162,7 @@ func (f framework) start(t *testing.T) (apps [2]application) {
 	for i := range apps {
 		address := testenv.Address(t)
 		_, port, _ := strings.Cut(address, ":")
-		words := strings.Fields(strings.NewReplacer("ADDRESS", address, "PORT", port).Replace(f.command))
+		words := strings.Fields(strings.NewReplacer("ADDRESS", address, "PORT", port, "NUMBER", fmt.Sprint(i)).Replace(f.command))
 		words[0] = strings.Replace(words[0], "SELF", permitdProgram, 1)
 		testenv.Need(t, words[0])
 		cmd := exec.Command(words[0], words[1:]...)

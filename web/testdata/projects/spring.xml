@@ -1,18 +1,24 @@
-<!-- .ci/tools.sh downloads these libraries, with which manual_web_routes_test.go runs the manual's recipe for Spring. -->
+<!-- This is a new Spring Boot project with the starter. manual_install_test.go follows docs/spring.md in it. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
-  <groupId>example</groupId><artifactId>spring</artifactId><version>1</version>
+  <parent>
+    <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-parent</artifactId><version>4.2.1</version>
+    <relativePath/>
+  </parent>
+  <groupId>example</groupId><artifactId>shop</artifactId><version>1</version>
+  <properties>
+    <java.version>25</java.version>
+  </properties>
   <dependencies>
     <dependency>
-      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-webmvc</artifactId><version>4.2.1</version>
+      <groupId>io.github.permitd</groupId><artifactId>permitd-spring-boot-starter</artifactId><version>0.25.0</version>
     </dependency>
     <dependency>
-      <groupId>com.google.code.gson</groupId><artifactId>gson</artifactId><version>2.15.0</version>
+      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-webmvc</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-webmvc-test</artifactId>
+      <scope>test</scope>
     </dependency>
   </dependencies>
-  <build>
-    <plugins>
-      <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.11.0</version></plugin>
-    </plugins>
-  </build>
 </project>

@@ -1,0 +1,124 @@
+package io.github.permitd.spring;
+
+import io.github.permitd.Permitd;
+import java.lang.reflect.Method;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
+import java.util.function.Supplier;
+import org.aopalliance.aop.Advice;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.Pointcut;
+import org.springframework.aop.PointcutAdvisor;
+import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.aop.support.StaticMethodMatcherPointcut;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.core.MethodClassKey;
+import org.springframework.core.Ordered;
+import org.springframework.core.annotation.MergedAnnotation;
+import org.springframework.core.annotation.MergedAnnotationPredicates;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.core.env.Environment;
+import org.springframework.expression.ParseException;
+import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import org.springframework.util.function.SingletonSupplier;
+
+/** Finds the methods with a {@link Limit}, parses each once, and passes their calls to a {@link LimitedMethod}. */
+final class LimitAdvisor extends StaticMethodMatcherPointcut
+        implements PointcutAdvisor, Ordered, SmartInitializingSingleton {
+    /** Spring Security's checks have orders up to 600, and a transaction has the highest number. */
+    private static final int ORDER = 1000;
+
+    private final ConfigurableListableBeanFactory beans;
+    private final Environment properties;
+    private final Supplier<Permitd> client;
+    private final Map<String, Limiter> limiters = new ConcurrentHashMap<>();
+    private final Map<MethodClassKey, LimitedMethod> methods = new ConcurrentHashMap<>();
+
+    LimitAdvisor(ConfigurableListableBeanFactory beans, Environment properties) {
+        this.beans = beans;
+        this.properties = properties;
+        // An advisor is made before the beans that it may advise, so the client must wait.
+        client = SingletonSupplier.of(() -> beans.getBean(Permitd.class));
+    }
+
+    @Override
+    public boolean matches(Method method, Class<?> type) {
+        return !limitsOf(AopUtils.getMostSpecificMethod(method, type)).isEmpty();
+    }
+
+    @Override
+    public Pointcut getPointcut() {
+        return this;
+    }
+
+    @Override
+    public Advice getAdvice() {
+        return (MethodInterceptor)
+                call -> limited(call.getMethod(), call.getThis().getClass()).invoke(call);
+    }
+
+    @Override
+    public int getOrder() {
+        return ORDER;
+    }
+
+    /** Fails the start for a mistake, also in a lazy bean. */
+    @Override
+    public void afterSingletonsInstantiated() {
+        client.get();
+        String clientName = beans.resolveNamedBean(Permitd.class).getBeanName();
+        for (String name : beans.getBeanNamesForType(Object.class)) {
+            Class<?> type = ClassUtils.getUserClass(
+                    Objects.requireNonNullElse(AutoProxyUtils.determineTargetClass(beans, name), Object.class));
+            Method[] found = ReflectionUtils.getUniqueDeclaredMethods(
+                    type, ReflectionUtils.USER_DECLARED_METHODS.and(method -> matches(method, type)));
+            for (Method method : found) {
+                limited(method, type);
+            }
+            // The client is closed only after these beans, whose shutdown may wait for limited work.
+            if (found.length > 0 || Executor.class.isAssignableFrom(type)) {
+                beans.registerDependentBean(clientName, name);
+            }
+        }
+    }
+
+    private LimitedMethod limited(Method called, Class<?> type) {
+        return methods.computeIfAbsent(new MethodClassKey(called, type), _ -> {
+            Method method = AopUtils.getMostSpecificMethod(called, type);
+            try {
+                MethodChecks.check(method, type);
+                List<Rule> rules = limitsOf(method).stream()
+                        .map(limit -> Rule.parse(limit, method, properties::resolveRequiredPlaceholders, this::limiter))
+                        .toList();
+                return new LimitedMethod(method, rules);
+            } catch (IllegalArgumentException | ParseException e) {
+                String name = ClassUtils.getQualifiedMethodName(method);
+                throw new IllegalStateException("invalid @Limit on " + name + ": " + e.getMessage(), e);
+            }
+        });
+    }
+
+    private Limiter limiter(Limiter.Options options) {
+        Limiter limiter = limiters.computeIfAbsent(options.name(), _ -> new Limiter(client, options));
+        Assert.isTrue(
+                limiter.options().equals(options),
+                "another limit named " + options.name()
+                        + " has another rate, concurrency, failOpen or unavailableAfter");
+        return limiter;
+    }
+
+    /** Returns the limits of a method, or else those of the nearest method that it overrides. */
+    private static List<Limit> limitsOf(Method method) {
+        return MergedAnnotations.from(method, MergedAnnotations.SearchStrategy.TYPE_HIERARCHY).stream(Limit.class)
+                .filter(MergedAnnotationPredicates.firstRunOf(MergedAnnotation::getAggregateIndex))
+                .map(MergedAnnotation::synthesize)
+                .toList();
+    }
+}

@@ -1,0 +1,153 @@
+package io.github.permitd.spring;
+
+import io.github.permitd.PermitdException;
+import java.lang.System.Logger.Level;
+import java.lang.reflect.Array;
+import java.lang.reflect.Method;
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.http.HttpStatus;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.Scheduled;
+import org.springframework.scheduling.support.ScheduledMethodRunnable;
+import org.springframework.util.ClassUtils;
+import org.springframework.web.bind.annotation.RequestMapping;
+import org.springframework.web.service.annotation.HttpExchange;
+
+/**
+ * Runs the calls of one method with limits.
+ *
+ * <p>Invariant: the method runs only while its call is admitted, and each admission is released exactly once, when its
+ * work has ended. Only failOpen admits without the server. A release never fails a call.
+ */
+final class LimitedMethod implements MethodInterceptor {
+    private final Method method;
+    private final List<Rule> rules;
+    private final boolean isRoute;
+
+    LimitedMethod(Method method, List<Rule> rules) {
+        this.method = method;
+        this.rules = rules;
+        isRoute = isRoute(method);
+    }
+
+    static boolean isRoute(Method method) {
+        return AnnotatedElementUtils.hasAnnotation(method, RequestMapping.class)
+                || AnnotatedElementUtils.hasAnnotation(method, HttpExchange.class);
+    }
+
+    static boolean isScheduled(Method method) {
+        return !AnnotatedElementUtils.findMergedRepeatableAnnotations(method, Scheduled.class)
+                .isEmpty();
+    }
+
+    static boolean isAsync(Method method) {
+        return AnnotatedElementUtils.hasAnnotation(method, Async.class)
+                || AnnotatedElementUtils.hasAnnotation(method.getDeclaringClass(), Async.class);
+    }
+
+    @Override
+    public Object invoke(MethodInvocation call) throws Throwable {
+        Response response = isRoute ? Response.CURRENT.get() : null;
+        Admission admission = response == null ? null : response.earlierAdmission(method);
+        if (admission != null && admission.join()) {
+            return run(call, admission);
+        }
+        try {
+            admission = admit(call.getArguments());
+        } catch (RefusedException refusal) {
+            return skipOrThrow(refusal);
+        }
+        if (response != null) {
+            response.hold(method, admission);
+            response.report(admission.budgets());
+        }
+        return run(call, admission);
+    }
+
+    /** Admits a call at all limits, or at none. */
+    private Admission admit(Object[] arguments) {
+        var asks = new Limiter.Ask[rules.size()];
+        Arrays.setAll(asks, i -> rules.get(i).askFor(arguments, asks.length > 1));
+        var admission = new Admission();
+        boolean isAdmitted = false;
+        try {
+            for (int i = 0; i < asks.length; i++) {
+                admission.add(rules.get(i).limiter().admit(asks[i]));
+            }
+            isAdmitted = true;
+            return admission;
+        } catch (PermitdException e) {
+            if (Response.CURRENT.get() instanceof Response response) {
+                response.report(e.budgets());
+            }
+            throw RefusedException.of(e);
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new RefusedException(HttpStatus.SERVICE_UNAVAILABLE, e);
+        } finally {
+            if (!isAdmitted) {
+                admission.refund();
+            }
+        }
+    }
+
+    /** Skips a run of the scheduler. Code that calls a scheduled method itself must hear that it has not run. */
+    private Object skipOrThrow(RefusedException refusal) {
+        if (!isScheduled(method) || !(isAsync(method) || isSchedulersThread())) {
+            throw refusal;
+        }
+        Level level = refusal.getStatusCode() == HttpStatus.TOO_MANY_REQUESTS ? Level.INFO : Level.WARNING;
+        String name = ClassUtils.getQualifiedMethodName(method);
+        Limiter.LOG.log(
+                level, "Skipped a run of " + name + ": " + refusal.getCause().getMessage());
+        // The scheduler ignores the result, but a proxy refuses null for a primitive type. So this is the type's zero.
+        Class<?> type = method.getReturnType();
+        return type == void.class ? null : Array.get(Array.newInstance(type, 1), 0);
+    }
+
+    private static boolean isSchedulersThread() {
+        String runner = ScheduledMethodRunnable.class.getName();
+        return StackWalker.getInstance()
+                .walk(frames -> frames.anyMatch(frame -> frame.getClassName().equals(runner)));
+    }
+
+    private Object run(MethodInvocation call, Admission admission) throws Throwable {
+        Object result = null;
+        try {
+            result = ScopedValue.where(Admission.CURRENT, admission).call(call::proceed);
+        } finally {
+            if (!(result instanceof CompletionStage)) {
+                admission.leave(false);
+            }
+        }
+        return result instanceof CompletionStage<?> work ? releaseAfter(work, admission) : result;
+    }
+
+    /**
+     * Returns a future that completes after the release. The callbacks of work itself may run before it, and a next
+     * call from such a callback would wait for its own permit.
+     */
+    private Object releaseAfter(CompletionStage<?> work, Admission admission) {
+        var released = new CompletableFuture<>();
+        work.whenComplete((value, error) -> {
+            admission.leave(error != null);
+            if (error == null) {
+                released.complete(value);
+            } else {
+                released.completeExceptionally(error);
+            }
+        });
+        released.whenComplete((_, _) -> {
+            if (released.isCancelled() && work instanceof CompletableFuture<?> future) {
+                future.cancel(true);
+            }
+        });
+        return method.getReturnType().isInstance(released) ? released : work;
+    }
+}
