@@ -97,6 +97,9 @@ final class LimitAdvisor extends StaticMethodMatcherPointcut
                 List<Rule> rules = limitsOf(method).stream()
                         .map(limit -> Rule.parse(limit, method, properties::resolveRequiredPlaceholders, this::limiter))
                         .toList();
+                // If both named the same user, the call would wait for its own permit.
+                long names = rules.stream().map(Rule::limiter).distinct().count();
+                Assert.isTrue(names == rules.size(), "two limits of one method need different names");
                 return new LimitedMethod(method, rules);
             } catch (IllegalArgumentException | ParseException e) {
                 String name = ClassUtils.getQualifiedMethodName(method);

@@ -90,6 +90,13 @@ class StartTest {
         void walk() {}
     }
 
+    @Fails("different names")
+    static class OneNameTwice {
+        @Limit(name = "a", per = "#from", concurrency = 1)
+        @Limit(name = "a", per = "#to", concurrency = 1)
+        void run(String from, String to) {}
+    }
+
     @Fails("no proxy")
     static class Private {
         @Limit(name = "a", rate = "1/s")
