@@ -101,3 +101,53 @@ func TestTheExpectedWaitOfAPoolIsTheWaitThatFollows(t *testing.T) {
 		})
 	}
 }
+
+// 20 jobs need key/0, and the last of them times out. The 400 jobs of the pool behind them do not shorten its wait.
+func TestAnEstimateIgnoresThePoolsWaitersBehind(t *testing.T) {
+	t.Parallel()
+	for name, d := range map[string]Definition{
+		"a rate":              {Limit: LimitMax, Limits: &Limits{Budgets: rate(1, time.Second, 1)}},
+		"a limit":             {Limit: 1},
+		"a tenant at a limit": {Limit: 1, ShareBy: "tenant"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorkload(t)
+			var all []Want
+			for i := range 8 {
+				all = append(all, Want{Semaphore: fmt.Sprint("key/", i), Permits: 1})
+				w.define(all[i].Semaphore, d)
+			}
+			var jobs int
+			var told time.Duration
+			start := func(count int, wants []Want, wait time.Duration) {
+				for range count {
+					jobs++
+					id := fmt.Sprint("job", jobs)
+					w.callers[id] = func(e Event) {
+						switch {
+						case e.Refused != nil:
+							told = e.Refused.Estimate.Expected
+						case e.Granted != nil:
+							w.after(time.Second, func() {
+								_, err := w.state.ReleaseWith(w.now, Ref{ID: id}, 0, Usage{})
+								testenv.NoError(t, err)
+							})
+						}
+					}
+					w.state.Acquire(w.now, Acquire{ID: id, Wants: wants, Any: len(wants) > 1, Wait: wait})
+				}
+			}
+			start(100, all, time.Hour) // These jobs show the hold times.
+			w.run(time.Hour)
+
+			start(19, all[:1], time.Hour)
+			start(1, all[:1], time.Millisecond)
+			start(400, all, time.Hour)
+			w.run(time.Second)
+
+			if want := 19 * time.Second; (told - want).Abs() > time.Second {
+				t.Errorf("got an expected wait of %v, want about %v", told, want)
+			}
+		})
+	}
+}
