@@ -35,6 +35,8 @@ async function describeSpending(semaphore) {
 const warnOfSpending = (spending, when = "") => spending &&
   warning(`A rate or a quota is in use: ${spending}. What was spent is forgotten${when}.`)
 
+const waitersFail = "Waiting requests fail, unless they can take another name instead."
+
 const TypeName = () => html`<${Field} name="typed" label="Type its name to delete it anyway" required />`
 
 /** @type {(fields: {typed?: string}, name: string) => void} fails if the form has TypeName, and another name was typed */
@@ -60,7 +62,7 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
       ${" "}A balance stays only if the template has a budget of the same name.</p>`
     : html`
       ${breaks && warning(`It has ${plural(leases, "lease")} and ${plural(waiting, "waiting request")}. ` +
-        "Deleting it breaks its leases, and empties its queue.")}
+        `Deleting it breaks its leases. ${waitersFail}`)}
       ${warnOfSpending(spending)}
       ${!needsName && html`<p>${idle}</p>`}
       <p>${hasTemplate ? "The next request creates it again from its template."
@@ -93,7 +95,6 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) =
   const seen = {...inForm} // A conflict here must not let the form below save over the colleague's change.
   const [templates, spending] = await Promise.all([readTemplates(), describeTemplatesSpending(seen)])
   const {waiting = 0} = templates.find(template => template.name === seen.name) ?? seen
-  const waiters = waiting ? `${plural(waiting, "waiting request fails", "waiting requests fail")}` : "Waiting requests fail"
   const hasWider = templates.some(template => template.name !== seen.name && matches(template.name, seen.name))
   return {
     title: `Delete ${seen.name}?`,
@@ -105,7 +106,8 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) =
         ${" "}or <a href="docs/stepping-in#after-a-template" target="_blank">go back to their callers</a>.</p>`}
       ${seen.definition.paused && [
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),
-        warning(`${waiters}, unless another template matches. So do new requests for a name that still has holders.`),
+        warning(`It has ${plural(waiting, "waiting request")}. ${waitersFail} ` +
+          "So do new requests for a name that still has holders. Neither applies where another template matches."),
       ]}
       <p>Holders keep their leases. Declared semaphores keep their settings and balances.</p>
       ${spending && html`<${TypeName} />`}`,

@@ -228,6 +228,21 @@ func TestBreakSaysThatAHolderWithoutALimitIsInNobodysWay(t *testing.T) {
 	expectParts(t, s.mustRequest("GET", "semaphores/api", ""), `"in_use":2`, `"waiting":1`)
 }
 
+// An added limit does not count this holder, but its tenant's cap does.
+func TestATenantsHolderWithoutALimitCanBeInTheWay(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/api", `{"share_by":"tenant","share_max":1,"budgets":{"requests":{"rate":"100/s"}}}`)
+	s.mustRequest("POST", "semaphores/api/acquire", "ttl=1h&holder=limited&limit=1&attr.tenant=acme")
+	s.mustRequest("POST", "semaphores/api/acquire", "ttl=1h&holder=free&attr.tenant=beta")
+	v := openTab(t, s.url+"/#/semaphores/api")
+
+	v.clickSelector(`[aria-label="Revoke the lease of free"]`)
+
+	v.waitForText("free has held 1 permit of api")
+	v.assertDialogLacks("nobody's way")
+}
+
 // The server refuses to break a lease that was released, even while min_hold keeps its permit.
 func TestACoolingLeaseHasNoButton(t *testing.T) {
 	t.Parallel()
@@ -321,6 +336,36 @@ func TestDeletingATemplateSaysThatBusyNamesKeepTheirSettings(t *testing.T) {
 	v.submitDialog("Delete the template")
 
 	expectParts(t, s.mustRequest("GET", "semaphores/mail-1", ""), `"rate":"1/9m"`, `"waiting":1`)
+}
+
+func TestTheDeleteDialogsSayThatAPoolsWaiterKeepsItsOtherNames(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/key-*", "limit=1")
+	s.mustRequest("POST", "templates/key-*/pause-all", "")
+	for _, name := range []string{"old", "spare"} {
+		s.mustRequest("PUT", "semaphores/"+name, "limit=1")
+		s.mustRequest("POST", "semaphores/"+name+"/acquire", "ttl=1h")
+	}
+	s.enqueueWaiters("hold", `{"permits":{"key-a":1,"key-b":1,"old":1,"spare":1},"any":true,"wait":"10m"}`)
+	const exception = "unless they can take another name instead"
+
+	v := openTab(t, s.url+"/#/?template=key-*")
+	v.waitForText("1 waits.")
+	v.click("Edit the template…")
+	v.click("Delete this template…")
+	v.waitForText("It has 1 waiting request.", exception)
+	v.look("delete-frozen-pool")
+	v.submitDialog("Delete the template")
+
+	v.visit("/semaphores/old")
+	v.openDialog("Edit…")
+	v.click("Delete this semaphore…")
+	v.waitForText("It has 1 lease and 1 waiting request.", exception)
+	v.typeInto("typed", "old")
+	v.submitDialog("Delete the semaphore")
+
+	expectParts(t, s.mustRequest("GET", "semaphores/spare", ""), `"waiting":1`)
 }
 
 func TestAVersionThatWasRolledBackIsMarked(t *testing.T) {
