@@ -14,6 +14,7 @@ func TestTheExpectedWaitOfAPoolIsTheWaitThatFollows(t *testing.T) {
 	key := func(perSecond int64) Definition {
 		return Definition{Limit: LimitMax, Limits: &Limits{Budgets: rate(perSecond, time.Second, 1)}}
 	}
+	paced := func(minHold time.Duration) Definition { return Definition{Limit: 2, MinHold: minHold} }
 	eight := func(d Definition, change func(i int, d *Definition)) (pool []Definition) {
 		for i := range 8 {
 			pool = append(pool, d)
@@ -28,12 +29,16 @@ func TestTheExpectedWaitOfAPoolIsTheWaitThatFollows(t *testing.T) {
 		hold time.Duration
 		// backedOff is how many names are closed for a minute, and every says which jobs want only the last name.
 		backedOff, every int
+		// hasSmallTenant gives each eighth job to a second tenant.
+		hasSmallTenant bool
 	}{
 		"equal rates":               {pool: eight(key(5), same)},
 		"unequal rates":             {pool: []Definition{key(1), key(2), key(17)}},
 		"retired keys":              {pool: eight(key(5), func(i int, d *Definition) { d.Paused = i < 6 })},
 		"keys that back off":        {pool: eight(key(5), same), backedOff: 6},
 		"one tenant":                {pool: eight(key(5), withTenants)},
+		"two tenants":               {pool: eight(key(5), withTenants), hasSmallTenant: true},
+		"unequal min_hold":          {pool: []Definition{paced(time.Second), paced(time.Second / 10)}, hold: time.Millisecond},
 		"equal limits":              {pool: eight(Definition{Limit: 2}, same), hold: time.Second},
 		"unequal limits":            {pool: []Definition{{Limit: 1}, {Limit: 9}}, hold: time.Second},
 		"a tenant at equal limits":  {pool: eight(Definition{Limit: 2}, withTenants), hold: time.Second},
@@ -51,6 +56,9 @@ func TestTheExpectedWaitOfAPoolIsTheWaitThatFollows(t *testing.T) {
 				jobs++
 				a.ID = fmt.Sprint("job", jobs)
 				a.Any = true
+				if c.hasSmallTenant && jobs%8 == 0 {
+					a.Attributes = map[string]string{"tenant": "small"}
+				}
 				told := time.Duration(0)
 				w.callers[a.ID] = func(e Event) {
 					switch {
