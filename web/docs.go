@@ -36,7 +36,7 @@ var contents = []struct {
 		"operating", "redis", "security", "monitoring", "alerts", "troubleshooting", "stepping-in", "data-loss",
 		"moving", "upgrading", "performance",
 	}},
-	{"Reference", []string{"definitions", "commands", "glossary"}},
+	{"Reference", []string{"definitions", "commands", "errors", "glossary"}},
 }
 
 // handleDocs adds the routes of the manual and of search.json to mux. Both are rendered on the first request, so that a
@@ -60,7 +60,7 @@ func handleDocs(mux *http.ServeMux) {
 	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
 	mux.HandleFunc("GET /docs/", serveMissingPage)
 	mux.Handle("GET /docs", redirectTo("docs/"))
-	mux.Handle("GET /problems", redirectTo("docs/api#errors")) // The type of each error is /problems#KIND.
+	mux.Handle("GET /problems", redirectTo("docs/errors")) // A browser keeps the fragment of /problems#KIND.
 }
 
 // redirectTo answers with a relative address. http.RedirectHandler would make the address absolute, which is wrong
@@ -163,7 +163,7 @@ func render(p *page) []byte {
 	return whole.Bytes()
 }
 
-// passage is what a search finds: the text from one heading to the next.
+// passage is what a search finds: the text from one heading to the next, or a table row that has an anchor.
 type passage struct {
 	Link    string `json:"id"`
 	Page    string `json:"page"`
@@ -176,7 +176,7 @@ type passage struct {
 }
 
 var (
-	heading = regexp.MustCompile(`<h\d id="([^"]*)">(.*?)</h\d>`)
+	heading = regexp.MustCompile(`<(?:h\d|tr) id="([^"]*)">\s*(.*?)</(?:h\d|td)>`)
 	link    = regexp.MustCompile(`(?s)<a href="([^"]*)">(.*?)</a>`)
 	tag     = regexp.MustCompile(`<[^>]*>`)
 )
@@ -257,6 +257,9 @@ func parse(name string) *page {
 			}
 		case *tables.TableRow: // A phone shows the cells below each other, so each cell needs its column's header.
 			header := n.Parent().PreviousSibling().FirstChild()
+			if name == "errors" { // The row of each kind has that kind as its anchor.
+				n.SetAttribute("id", text.NewMultiLineValue(titleOf(n.FirstChild()), text.IdentityDecoder))
+			}
 			for cell := n.FirstChild(); cell != nil; cell, header = cell.NextSibling(), header.NextSibling() {
 				cell.SetAttribute("data-header", text.NewMultiLineValue(titleOf(header), text.IdentityDecoder))
 			}

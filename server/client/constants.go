@@ -1,6 +1,6 @@
 package client
 
-// These are the values of Problem.Kind, which the manual explains at /docs/api#errors. A newer server may send others,
+// These are the values of Problem.Kind, which the manual explains at /docs/errors. A newer server may send others,
 // and that holds for each list in this file.
 const (
 	KindBadRequest           = "bad_request"

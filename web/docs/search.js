@@ -135,9 +135,10 @@ function restoreQuery() {
 addEventListener("popstate", restoreQuery)
 addEventListener("pageshow", () => history.state && restoreQuery())
 input.addEventListener("keydown", event => event.key === "Enter" && list.querySelector("a")?.click())
-list.addEventListener("click", event => {
+// A result or a link of the menu may lead to this page, which is not loaded again.
+for (const links of [list, menu]) links.addEventListener("click", event => {
 	if (!(event.target instanceof HTMLAnchorElement)) return
 	if (event.target.href === location.href) history.replaceState(null, "") // This entry stays the current one.
-	input.value = "" // the result may be on this page, which is not loaded again
+	input.value = ""
 	showResults()
 })

@@ -118,7 +118,7 @@ func (r *manualRunner) save(page, name string, replacements ...string) {
 }
 
 // webSocketExamples has the command that runs each page's example. Its second word is the example's file.
-var webSocketExamples = map[string]string{"../../README.md": "node hold.mjs", "../docs/channel.md": "python hold.py"}
+var webSocketExamples = map[string]string{"../../README.md": "node hold.mjs", holderPage: "python hold.py"}
 
 func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 	t.Parallel()
@@ -173,7 +173,7 @@ func TestTheWebSocketExamplesFailIfTheOtherSideCloses(t *testing.T) {
 func TestThePythonHolderStopsItsWorkWhenItLosesThePermit(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
-	r.save("../docs/channel.md", "hold.py", "sleep(1)", "sleep(3600)")
+	r.save(holderPage, "hold.py", "sleep(1)", "sleep(3600)")
 	r.mustRun(0, "python -u hold.py >hold.log 2>&1 & until grep -qs exporting hold.log; do sleep 0.1; done")
 	got := r.mustRun(0, `permitd break exports "$(permitd ps | cut -f 2)" --yes; ! wait $! && cat hold.log`)
 	if !strings.Contains(got, `"reason":"broken"`) {

@@ -8,7 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// These tests take hold.py of channel.md through failures of its server.
+// These tests take hold.py through failures of its server.
+
+const holderPage = "../../deploy/clients/PROTOCOL.md"
 
 // startHolder runs hold.py in the background, with the given TTL. It works until the file "finish" exists, and writes
 // its work's end and the server's messages to hold.log.
@@ -17,7 +19,7 @@ func startHolder(r *manualRunner, ttl string) {
         while not os.path.exists("finish"): await asyncio.sleep(0.05)
     finally: print("work ended")`
 	const receive = "async for text in ws:"
-	r.save("../docs/channel.md", "hold.py", "import asyncio", "import os, asyncio", "await asyncio.sleep(1)", work,
+	r.save(holderPage, "hold.py", "import asyncio", "import os, asyncio", "await asyncio.sleep(1)", work,
 		`"30s"`, `"`+ttl+`"`, receive, receive+"\n                    print(text)",
 		"await asyncio.sleep(0.2)", `print("leaving", url); await asyncio.sleep(0.2)`)
 	r.mustRun(0, "python -u hold.py >>hold.log 2>&1 &")
@@ -88,7 +90,7 @@ func TestThePythonHolderStopsItsWorkWhenItsValidityEnds(t *testing.T) {
 func TestThePythonHolderReleasesAfterAnException(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, build(t))
-	r.save("../docs/channel.md", "hold.py", "await asyncio.sleep(1)", `raise OSError("disk full")`, `"30s"`, `"10m"`)
+	r.save(holderPage, "hold.py", "await asyncio.sleep(1)", `raise OSError("disk full")`, `"30s"`, `"10m"`)
 
 	printed := r.mustRun(0, "! python hold.py 2>&1")
 

@@ -39,6 +39,9 @@ var newcomersQuestions = map[string]string{
 	"redlock":                    "guarantees#why-not-redlock",
 	"FIFO":                       "queue#the-queue",
 
+	"policy_in_use":   "errors#policy_in_use",
+	"policy rollback": "policy-writing#replacing-a-policy",
+
 	"limit by IP address":                  "web-routes#users-ip-addresses-and-api-keys",
 	"C# or PHP SDK":                        "api#rest-api",
 	"serverless Lambda":                    "api#consume",

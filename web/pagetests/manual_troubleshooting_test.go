@@ -25,14 +25,6 @@ var provokedInGo = []struct{ message, file, test, check string }{
 		"KindNoLeader",
 	},
 	{
-		"too_many_requests", "server/internal/channel/hub_test.go", "TestAConnectionHasOnlySoManyRequests",
-		`"too_many_requests"`,
-	},
-	{
-		"nodes_full", "server/command/clitests/redis_test.go",
-		"TestRedisAtMaxmemoryRefusesOnlyNewLeasesAndHealsWhenTheyExpire", `"nodes_full"`,
-	},
-	{
 		"no grants until Redis has saved", "server/command/clitests/redis_reboot_test.go",
 		"TestRedisThatSavesSlowlyAfterARebootIsNamedAsTheCauseOfTheWait", `"no grants until Redis has saved"`,
 	},
@@ -72,11 +64,6 @@ var provokedInGo = []struct{ message, file, test, check string }{
 	{
 		"denies everybody", "server/command/clitests/policy_show_test.go",
 		"TestLsTellsOnlyATerminalThatASemaphoreDeniesEverybody", "denies everybody",
-	},
-	{"policy_failed", "server/httptests/rest_policies_test.go", "TestAPolicyWeighsRequests", `"policy_failed"`},
-	{
-		"policy_unavailable", "policies/weigh_test.go", "TestARequestIsWeighedByThePoliciesOfItsSemaphores",
-		`"policy_unavailable"`,
 	},
 	{
 		policies.FaultTrap, "policies/runner_test.go",

@@ -25,12 +25,13 @@ import (
 	"github.com/permitd/permitd/server/command/internal/proxycmd"
 	"github.com/permitd/permitd/server/command/internal/runcmd"
 	"github.com/permitd/permitd/server/command/internal/servecmd"
+	"github.com/permitd/permitd/server/internal/api"
 )
 
-// The manual's tables of commands, flags, metrics and endpoints are generated from the program. These tests fail if a
-// table is out of date. With -rewrite, as in make docs, they update it.
+// The manual's tables of commands, flags, metrics, endpoints and errors are generated from the program. These tests
+// fail if a table is out of date. With -rewrite, as in make docs, they update it.
 
-var rewrite = flag.Bool("rewrite", false, "write the manual's tables of commands, flags, metrics and endpoints anew")
+var rewrite = flag.Bool("rewrite", false, "write the manual's generated tables anew")
 
 const manualDir = "../../../web/docs/"
 
@@ -43,7 +44,8 @@ func TestTheTablesOfTheManualAreThoseOfTheProgram(t *testing.T) {
 	maps.Copy(tables, flagTables())
 	maps.Copy(tables, metricTables(t))
 	tables["endpoints"] = endpointTable(t)
-	for _, page := range []string{"api.md", "commands.md", "monitoring.md"} {
+	tables["errors"] = errorTable()
+	for _, page := range []string{"api.md", "commands.md", "errors.md", "monitoring.md"} {
 		old := readFile(t, manualDir+page)
 		fresh := markedTable.ReplaceAllStringFunc(old, func(found string) string {
 			name := markedTable.FindStringSubmatch(found)[1]
@@ -299,6 +301,17 @@ func endpointTable(t *testing.T) string {
 	}
 	if len(summariesByTag) > 0 {
 		t.Errorf("the order of the endpoints lacks the tags of %v", summariesByTag)
+	}
+	return table
+}
+
+// errorTable lists the kinds of errors by their status. The server gives each row its kind as an anchor.
+func errorTable() string {
+	kinds := api.Kinds()
+	slices.SortStableFunc(kinds, func(a, b string) int { return api.StatusOf(a) - api.StatusOf(b) })
+	table := "| kind | status | meaning |\n|---|---|---|\n"
+	for _, kind := range kinds {
+		table += fmt.Sprintf("| `%s` | %d | %s |\n", kind, api.StatusOf(kind), api.TextOf(kind))
 	}
 	return table
 }

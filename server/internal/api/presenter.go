@@ -47,7 +47,7 @@ func (pr *Presenter) ProblemOf(err error) *Problem {
 		return p
 	}
 	e, ok := errors.AsType[*engine.Error](err)
-	if ok && (e.Kind == semaphore.ErrInvalid.Kind || (e.Kind != KindInternal && statuses[e.Kind] != 0)) {
+	if ok && (e.Kind == semaphore.ErrInvalid.Kind || (e.Kind != KindInternal && StatusOf(e.Kind) != 0)) {
 		return problemOfEngine(e)
 	}
 	if e, ok := errors.AsType[*params.Error](err); ok {

@@ -4,7 +4,7 @@ from typing import Final
 
 
 class ErrorKind:
-    """The values of Problem.kind, which the manual explains at /docs/api#errors. A newer server may send others."""
+    """The values of Problem.kind, which the manual explains at /docs/errors. A newer server may send others."""
 
     BAD_REQUEST: Final = "bad_request"
     COST_EXCEEDS_BURST: Final = "cost_exceeds_burst"

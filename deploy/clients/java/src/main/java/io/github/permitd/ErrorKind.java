@@ -1,7 +1,7 @@
 package io.github.permitd;
 
 /**
- * The values of {@link PermitdException#kind}, which the manual explains at /docs/api#errors. A newer server may send
+ * The values of {@link PermitdException#kind}, which the manual explains at /docs/errors. A newer server may send
  * others.
  */
 public final class ErrorKind {
