@@ -82,7 +82,8 @@ func documents() []string {
 			files = append(files, found...)
 		}
 	}
-	return append(files, "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md")
+	return append(files, "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md",
+		"../../deploy/maintenance-window.md")
 }
 
 func TestEveryPageIsListedAndEveryLinkLeadsSomewhere(t *testing.T) {
