@@ -34,6 +34,8 @@ func TestTheExpectedWaitOfAPoolIsTheWaitThatFollows(t *testing.T) {
 	}{
 		"equal rates":               {pool: eight(key(5), same)},
 		"unequal rates":             {pool: []Definition{key(1), key(2), key(17)}},
+		"slow rates":                {pool: eight(Definition{Limit: LimitMax, Limits: &Limits{Budgets: rate(3, time.Minute, 1)}}, same)},
+		"long jobs":                 {pool: eight(Definition{Limit: 1}, same), hold: 20 * time.Second},
 		"retired keys":              {pool: eight(key(5), func(i int, d *Definition) { d.Paused = i < 6 })},
 		"keys that back off":        {pool: eight(key(5), same), backedOff: 6},
 		"one tenant":                {pool: eight(key(5), withTenants)},
