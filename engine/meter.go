@@ -34,6 +34,8 @@ type Subject struct {
 	Name string
 	// Template is the pattern of the semaphore's template, or "" if it has none.
 	Template string
+	// Further says that the previous call was about the same request or lease, at another of its semaphores.
+	Further bool
 	// Kinds tells whether Name comes and goes, or may be personal. Asking costs a lookup that most events do not need.
 	// A Meter may ask only during the call that gave it the Subject.
 	Kinds interface {
