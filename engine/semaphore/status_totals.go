@@ -2,7 +2,7 @@ package semaphore
 
 import (
 	"hash/maphash"
-	"maps"
+	"slices"
 )
 
 // A request with several names is in the queue of each, but is one request in a total. Totals are made for any set of
@@ -14,12 +14,22 @@ import (
 
 // jointGroup stands for the requests that wait for the same several semaphores.
 type jointGroup struct {
-	names uint64 // names is the result of hashNames.
-	polls bool
+	names    uint64 // names is the result of hashNames.
+	polls    bool
+	takesAny bool
+}
+
+// jointCount counts the requests of a jointGroup in one queue.
+type jointCount struct {
+	waiting int
+	// choices has the names that one of the requests has listed with Acquire.Any, even those that were left out.
+	choices []Want
+	// openElsewhere is the group's part of Status.OpenElsewhere. It is set only in JointWaiters.
+	openElsewhere int
 }
 
 // JointWaiters counts those waiters of a semaphore that have other names too. Only CountedWaiters reads it.
-type JointWaiters struct{ groups map[jointGroup]int }
+type JointWaiters struct{ groups map[jointGroup]jointCount }
 
 var namesSeed = maphash.MakeSeed()
 
@@ -33,29 +43,47 @@ func hashNames(semaphores ...*semaphore) (sum uint64) {
 
 // countJoint notes that r enters q (n is 1) or leaves it (n is -1).
 func (q *queue) countJoint(r *request, n int) {
-	group := jointGroup{polls: r.polls()}
+	group := jointGroup{polls: r.polls(), takesAny: r.waiter.choice != nil}
+	var choices []Want
 	switch {
-	case r.waiter.choice != nil:
+	case group.takesAny:
 		group.names = r.waiter.choice.names
+		choices = r.waiter.choice.wants
 	case len(r.semaphores) > 1:
 		group.names = hashNames(r.semaphores...)
 	default:
 		return
 	}
 	if q.joint == nil {
-		q.joint = map[jointGroup]int{}
+		q.joint = map[jointGroup]jointCount{}
 	}
-	q.joint[group] += n
-	if q.joint[group] == 0 {
+	q.joint[group] = jointCount{waiting: q.joint[group].waiting + n, choices: choices}
+	if q.joint[group].waiting == 0 {
 		delete(q.joint, group)
 	}
 }
 
-func (q *queue) jointWaiters() *JointWaiters {
-	if len(q.joint) == 0 {
+// openElsewhere returns how many of a group's requests at sem count for Status.OpenElsewhere, which is all or none.
+func (s *State) openElsewhere(sem *semaphore, group jointGroup) int {
+	isOpen := func(want Want) bool {
+		other, ok := s.semaphores.Get(want.Semaphore)
+		return ok && !other.pausedOrDisabled() && other.queue.joint[group].waiting > 0
+	}
+	if count := sem.queue.joint[group]; sem.pausedOrDisabled() && slices.ContainsFunc(count.choices, isOpen) {
+		return count.waiting
+	}
+	return 0
+}
+
+func (s *State) jointWaiters(sem *semaphore) *JointWaiters {
+	if len(sem.queue.joint) == 0 {
 		return nil
 	}
-	return &JointWaiters{maps.Clone(q.joint)}
+	groups := make(map[jointGroup]jointCount, len(sem.queue.joint))
+	for group, count := range sem.queue.joint {
+		groups[group] = jointCount{waiting: count.waiting, openElsewhere: s.openElsewhere(sem, group)}
+	}
+	return &JointWaiters{groups}
 }
 
 // CountedWaiters remembers the requests that one or more totals have counted. Begin with an empty map.
@@ -73,11 +101,12 @@ func (counted CountedWaiters) Rest(total any, s *Semaphore) *Semaphore {
 		return s
 	}
 	s = new(*s)
-	for group, n := range s.Status.Joint.groups {
+	for group, count := range s.Status.Joint.groups {
 		if counted[countedGroup{total, group}] {
-			s.Status.Waiting -= n
+			s.Status.Waiting -= count.waiting
+			s.Status.OpenElsewhere -= count.openElsewhere
 			if group.polls {
-				s.Status.Pollers -= n
+				s.Status.Pollers -= count.waiting
 			}
 		}
 		counted[countedGroup{total, group}] = true
