@@ -149,3 +149,12 @@ export function Observed({of: {for_ms: ms, requests, over_limit: over, by_cause:
     ${topShares && html`<${Table} label="Tenants over the limit" items=${topShares} columns=${[{...shareName, title: "Tenant"}, columns[1]]} />`}
   </section>`
 }
+
+/** @type {(over: number) => string} A grant needs a free permit, so one more must come back than are over the limit. */
+export const untilBelowLimit = over => `until ${count(over + 1)} permits come back`
+
+/** @type {(status: any) => number} counts those waiters of a paused semaphore that no other name may serve */
+export const heldBack = ({waiting, open_elsewhere = 0}) => waiting - open_elsewhere
+
+/** @type {(status: any) => string} describes the queue of a paused semaphore whose heldBack is 0 */
+export const noneHeldBack = ({waiting}) => waiting ? "Other names may serve all who wait." : "Nobody waits."

@@ -2,7 +2,7 @@
 import {useState} from "preact/hooks"
 import {save, seenIn} from "./conflicts.js"
 import {ask, unchanged} from "./dialog.js"
-import {inForce} from "./limits.js"
+import {inForce, untilBelowLimit} from "./limits.js"
 import {api, at, heldSince, now} from "./live.js"
 import {hasBudgets, isRateLimit} from "./rates.js"
 import {askToRemove, askToRemoveTemplate} from "./removal.js"
@@ -87,7 +87,7 @@ export function resize(semaphore) {
     const over = in_use + cooling - limit
     if (!limit) return mayRemove() ? "This removes the limit." : "Enter a limit."
     if (definition.observe_only) return "It only observes, so the new limit holds nobody back."
-    if (over > 0) return `${count(over)} over: no grants until ${plural(over, "permit comes", "permits come")} back; nobody is cut off.`
+    if (over > 0) return `${count(over)} over: no grants ${untilBelowLimit(over)}; nobody is cut off.`
     return `${count(in_use + cooling)} of ${plural(limit, "permit")} ${in_use + cooling === 1 ? "is" : "are"} taken now.`
   }
   const Body = () => {

@@ -4,7 +4,7 @@ import {describeBudgets, describeShareBudgets} from "./budgets.js"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {addedLimitUse, inForce, limitOf, lowestBudget, Observed, rateBesideLimit, RateStrip, refillOf} from "./limits.js"
+import {addedLimitUse, heldBack, inForce, limitOf, lowestBudget, noneHeldBack, Observed, rateBesideLimit, RateStrip, refillOf, untilBelowLimit} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit} from "./rates.js"
@@ -259,10 +259,10 @@ const emptied = semaphores => semaphores.filter(s => s.status.emptied).map(s => 
 
 /** @param {any[]} semaphores */
 const allSlotsDisabled = semaphores => semaphores
-  .filter(({definition, status}) => !definition.paused && status.disabled >= definition.limit && status.waiting)
+  .filter(({definition, status}) => !definition.paused && status.disabled >= definition.limit && heldBack(status))
   .map(s => ({
     name: s.name, tag: "paused", icon: "paused",
-    text: `${plural(s.status.waiting, "waits", "wait")}, and nobody gets a permit until a slot is enabled.`,
+    text: `${plural(heldBack(s.status), "waits", "wait")}, and nobody gets a permit until a slot is enabled.`,
     to: toSemaphore(s.name), toText: "See who waits", since: waitingSince(s),
   }))
 
@@ -271,10 +271,11 @@ const whoPaused = ({by, reason} = {}) =>
   html`<${Name} of=${sentence(`paused${by ? ` by ${by}` : ""}${reason ? `: ${reason}` : ""}`)} />`
 
 /** @param {any[]} semaphores */
-const pauses = semaphores => semaphores.map(({name, status: {waiting, pause}}) => ({
+const pauses = semaphores => semaphores.map(({name, status, status: {waiting, pause}}) => ({
   name, tag: "paused", icon: "paused",
-  text: html`${whoPaused(pause)} ${
-    waiting ? `${plural(waiting, "waits", "wait")}, and nobody gets a permit until grants are resumed.` : "Nobody waits."}`,
+  text: html`${whoPaused(pause)} ${heldBack(status)
+    ? `${plural(heldBack(status), "waits", "wait")}, and nobody gets a permit until grants are resumed.`
+    : noneHeldBack(status)}`,
   to: toSemaphore(name), toText: waiting ? "See who waits" : "See the semaphore", since: pause?.at,
 }))
 
@@ -287,7 +288,7 @@ const freezes = templates => templates.map(({pattern, pause, waiting}) => ({
 
 const overLimit = semaphores => semaphores.filter(s => s.status.over_committed && !s.definition.observe_only).map(({name, definition, changed_at, ...s}) => {
   const over = s.status.over_committed
-  const until = `No grants until ${plural(over, "permit comes", "permits come")} back; nobody is cut off.`
+  const until = `No grants ${untilBelowLimit(over)}; nobody is cut off.`
   return {
     name, tag: `${count(over)} over`, icon: "over", text: `The limit is now ${count(definition.limit)}. ${until}`,
     to: link("events", undefined, {q: name}), toText: "See who changed it", since: changed_at,
@@ -374,11 +375,11 @@ function Attention({of: overview}) {
   const denying = denyingEverybody(semaphores, templates)
   const found = [...lostNodes(cluster.value), ...outdatedData(cluster.value), ...resting(items), ...awaitingSave(items),
     ...stalled(semaphores),
-    ...freezes(frozen), ...pauses(paused.filter(s => s.status.waiting)), ...allSlotsDisabled(semaphores),
+    ...freezes(frozen), ...pauses(paused.filter(s => heldBack(s.status))), ...allSlotsDisabled(semaphores),
     ...overLimit(semaphores), ...emptied(semaphores), ...failingPolicies(policies),
     ...denying, ...denyingPolicies(policies, denying.map(p => p.name)),
     ...heldLong(semaphores), ...throttledLong(semaphores), ...unusableFiles(cluster.value), ...lostLeases(events),
-    ...pauses(paused.filter(s => !s.status.waiting))]
+    ...pauses(paused.filter(s => !heldBack(s.status)))]
   if (!found.length) return null
   const open = Boolean(route.value.query.attention)
   const shown = open ? found : found.slice(0, attentionMax)

@@ -5,7 +5,7 @@ import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {addedLimitUse, inForce, limitOf, lowestBudget, namedText, Observed, rateFacts, ratesText, whyWaiting} from "./limits.js"
+import {addedLimitUse, heldBack, inForce, limitOf, lowestBudget, namedText, noneHeldBack, Observed, rateFacts, ratesText, untilBelowLimit, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
 import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
 import {formatFor, hasBudgets, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
@@ -28,7 +28,7 @@ export const Marks = ({of: {status, definition}}) => html`
   ${status.throttled && html`<${Tag} icon="throttled">throttled<//>`}
   ${definition.observe_only && html`<${Tag} icon="warn">observing<//>`}
   ${status.over_committed > 0 && !definition.observe_only && html`<${Tag} icon="over" kind="warn">${count(status.over_committed)} over<//>`}
-  ${definition.paused && html`<${Tag} icon="paused" kind=${status.waiting ? "warn" : ""}>paused<//>`}`
+  ${definition.paused && html`<${Tag} icon="paused" kind=${heldBack(status) ? "warn" : ""}>paused<//>`}`
 
 /** @type {(pause?: {at: string, by?: string, reason?: string}) => object} says who has paused, when and why */
 export const pauseFacts = pause => ({
@@ -170,13 +170,13 @@ function Answer({of, leases}) {
       end first.${waiting}`
   }
   if (st.awaits_save) return html`<b class="warn">No grants</b> until Redis has saved a snapshot, because it has a quota.${waiting}`
-  if (d.paused && waiting) return html`<b class="warn"><${Icon} of="paused" /> Paused:${waiting}</b> Nobody gets a permit until grants are resumed.`
-  if (d.paused) return html`<b>Paused.</b> Nobody waits. Nothing is granted until grants are resumed.`
+  if (d.paused && heldBack(st)) return html`<b class="warn"><${Icon} of="paused" /> Paused:${waiting}</b> Nobody gets a permit until grants are resumed.`
+  if (d.paused) return html`<b>Paused.</b> ${noneHeldBack(st)} Nothing is granted here until grants are resumed.`
   if (st.denies_everybody) return html`<b class="warn">Denies everybody.</b>${waiting} All requests of the last 10 minutes were denied.`
   if (d.observe_only && !st.backoff_ms) {
     return html`<b>Only observing.</b> Its limits hold nobody back.${waiting}${st.template && " The counts are at its template."}`
   }
-  if (over && !d.observe_only) return html`<b>${count(over)} over the limit.</b>${waiting} No grants until ${plural(over, "permit comes", "permits come")} back.`
+  if (over && !d.observe_only) return html`<b>${count(over)} over the limit.</b>${waiting} No grants ${untilBelowLimit(over)}.`
   if (st.stalled) return html`<b>Stalled.</b>${waiting} Nobody has renewed or released for a long time.`
   if (st.emptied) return html`<b class="warn">A loss of data has emptied a quota.</b>${waiting} It stays empty until a refill or its next window.`
   if (st.backoff_ms) return html`<b>Backing off</b> for <${Until} at=${told + st.backoff_ms} />, as a holder asked.${waiting}`

@@ -196,11 +196,29 @@ func TestResizeCountsTheHoldersWithoutALimit(t *testing.T) {
 	v.fillField("limit", "5")
 	v.waitForText("3 of 5 permits are taken now.")
 	v.fillField("limit", "2")
-	v.waitForText("1 over: no grants until")
+	v.waitForText("1 over: no grants until 2 permits come back")
 	v.look("resize")
 	v.click("Resize it")
 
-	v.waitForText("1 over the limit.")
+	v.waitForText("1 over the limit.", "No grants until 2 permits come back.")
+	v = openTab(t, s.url+"/#/")
+	v.waitForText("The limit is now 2. No grants until 2 permits come back")
+}
+
+// key-a is retired. A job waits for it or for key-b, and later another job needs key-a itself.
+func TestARetiredKeyDoesNotLookLikeAnOutage(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "semaphores/key-a", `{"limit":1,"paused":true}`)
+	s.mustRequest("POST", "semaphores/key-b/acquire", "limit=1&ttl=1h")
+	s.enqueueWaiters("acquire", `{"permits":{"key-a":1,"key-b":1},"any":true,"wait":"10m"}`)
+
+	openTab(t, s.url+"/#/semaphores/key-a").waitForText("Paused. Other names may serve all who wait.")
+	v := openTab(t, s.url+"/#/")
+	v.waitForText("Other names may serve all who wait.")
+	v.look("retired-key")
+	s.enqueueWaiters("semaphores/key-a/acquire", "wait=10m")
+	v.waitForText("1 waits, and nobody gets a permit until grants are resumed.")
 }
 
 func TestBreakSaysThatAHolderWithoutALimitIsInNobodysWay(t *testing.T) {

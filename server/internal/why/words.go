@@ -135,7 +135,7 @@ func (f *finding) sayFull(leases int) {
 		f.say("%s (%d of %d) is held by %s.", f.Semaphore, inUse, d.Limit, f.holdersText(leases))
 	}
 	if st.OverCommitted > 0 {
-		f.say("The limit was lowered, and nothing is granted until the use fits.")
+		f.say("The limit was lowered, and nothing is granted until usage is below it.")
 	}
 	if cooling > 0 {
 		f.say("%s released, but min_hold keeps each permit of %s taken for %s after its grant.",
