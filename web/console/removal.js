@@ -100,9 +100,9 @@ export const askToRemoveTemplate = askAfter(async (/** @type {Seen} */ inForm) =
     title: `Delete ${seen.name}?`,
     body: () => html`
       ${warning(hasWider ? "Its names then follow a wider template, which has its own limits."
-        : "Requests for its idle names then fail, unless they name a limit or a rate, or another template matches.")}
+        : "New requests fail, even for a busy name, unless they name a limit or a rate, or another template matches.")}
       ${warnOfSpending(spending, hasWider ? ", unless the wider template has a budget of the same name" : " once a name is idle")}
-      ${!hasWider && html`<p>Names with holders or waiters keep their settings and balances until they are idle,
+      ${!hasWider && html`<p>For present holders and waiters, names keep their settings and balances until they are idle,
         ${" "}or <a href="docs/stepping-in#after-a-template" target="_blank">go back to their callers</a>.</p>`}
       ${seen.definition.paused && [
         warning("It is frozen, and deleting it ends the freeze. Declared semaphores stay paused until you resume each."),

@@ -349,6 +349,7 @@ func TestDeletingATemplateSaysThatBusyNamesKeepTheirSettings(t *testing.T) {
 	v.click("Delete this template…")
 	v.waitForText("keep their settings and balances until they are idle")
 	v.assertDialogLacks("full budget")
+	v.assertDialogLacks("idle names") // A new request fails at a busy name too.
 	v.typeInto("typed", "mail-*")
 	v.look("delete-template")
 	v.submitDialog("Delete the template")
