@@ -24,7 +24,7 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"r.semaphores = m.semaphores; if MUTANT { m.lease.Policy = r.lease.Policy }", "engine", "OfAny",
 	},
 	{
-		"a grant is counted at each name", "engine/leader.go", "case a.Lease != nil && r.request.Any &&",
+		"a grant is counted at each name", "engine/leader.go", "case isChosen &&",
 		"case !MUTANT && a.Lease != nil && r.request.Any &&", "engine", "OfAny",
 	},
 	{
