@@ -37,7 +37,7 @@ final class ArgumentExpression {
             String variable = node.toStringAST();
             Assert.isTrue(
                     variable.equals("#this") || positions.containsKey(variable.substring(1)),
-                    variable + " is no parameter; the compiler keeps their names only with -parameters");
+                    variable + " is no parameter; check its spelling, and that the compiler has -parameters");
         }
         for (int i = 0; i < node.getChildCount(); i++) {
             checkVariables(node.getChild(i));
