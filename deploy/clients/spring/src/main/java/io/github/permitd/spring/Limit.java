@@ -57,7 +57,7 @@ public @interface Limit {
     @Target(ElementType.METHOD)
     @Retention(RetentionPolicy.RUNTIME)
     @interface List {
-        /** The limits, which are asked in this order. */
+        /** The limits, which are asked in this order. Methods with opposite orders can wait for each other. */
         Limit[] value();
     }
 }

@@ -2,6 +2,7 @@ package io.github.permitd.spring;
 
 import io.github.permitd.Permitd;
 import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -91,16 +92,20 @@ final class LimitAdvisor extends StaticMethodMatcherPointcut
 
     private LimitedMethod limited(Method called, Class<?> type) {
         return methods.computeIfAbsent(new MethodClassKey(called, type), _ -> {
-            Method method = AopUtils.getMostSpecificMethod(called, type);
+            // The class of an HTTP client or a repository is generated. Only its interface has the parameters' names.
+            boolean isGenerated = Proxy.isProxyClass(type);
+            Method method = isGenerated
+                    ? ClassUtils.getInterfaceMethodIfPossible(called, type)
+                    : AopUtils.getMostSpecificMethod(called, type);
             try {
-                MethodChecks.check(method, type);
+                MethodChecks.check(method, isGenerated ? method.getDeclaringClass() : type);
                 List<Rule> rules = limitsOf(method).stream()
                         .map(limit -> Rule.parse(limit, method, properties::resolveRequiredPlaceholders, this::limiter))
                         .toList();
                 // If both named the same user, the call would wait for its own permit.
                 long names = rules.stream().map(Rule::limiter).distinct().count();
                 Assert.isTrue(names == rules.size(), "two limits of one method need different names");
-                return new LimitedMethod(method, rules);
+                return new LimitedMethod(method, rules, LimitedMethod.isRoute(method, type));
             } catch (IllegalArgumentException | ParseException e) {
                 String name = ClassUtils.getQualifiedMethodName(method);
                 throw new IllegalStateException("invalid @Limit on " + name + ": " + e.getMessage(), e);

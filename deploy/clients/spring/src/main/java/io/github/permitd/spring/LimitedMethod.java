@@ -8,13 +8,16 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.function.Predicate;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.aop.SpringProxy;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.http.HttpStatus;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.scheduling.support.ScheduledMethodRunnable;
+import org.springframework.stereotype.Controller;
 import org.springframework.util.ClassUtils;
 import org.springframework.web.bind.annotation.RequestMapping;
 import org.springframework.web.service.annotation.HttpExchange;
@@ -30,15 +33,17 @@ final class LimitedMethod implements MethodInterceptor {
     private final List<Rule> rules;
     private final boolean isRoute;
 
-    LimitedMethod(Method method, List<Rule> rules) {
+    LimitedMethod(Method method, List<Rule> rules, boolean isRoute) {
         this.method = method;
         this.rules = rules;
-        isRoute = isRoute(method);
+        this.isRoute = isRoute;
     }
 
-    static boolean isRoute(Method method) {
-        return AnnotatedElementUtils.hasAnnotation(method, RequestMapping.class)
+    /** The methods of an HTTP client have mappings too, but only those of a controller answer requests. */
+    static boolean isRoute(Method method, Class<?> bean) {
+        boolean isMapped = AnnotatedElementUtils.hasAnnotation(method, RequestMapping.class)
                 || AnnotatedElementUtils.hasAnnotation(method, HttpExchange.class);
+        return isMapped && AnnotatedElementUtils.hasAnnotation(bean, Controller.class);
     }
 
     static boolean isScheduled(Method method) {
@@ -53,21 +58,34 @@ final class LimitedMethod implements MethodInterceptor {
 
     @Override
     public Object invoke(MethodInvocation call) throws Throwable {
-        Response response = isRoute ? Response.CURRENT.get() : null;
-        Admission admission = response == null ? null : response.earlierAdmission(method);
-        if (admission != null && admission.join()) {
-            return run(call, admission);
+        if (isRoute && Response.CURRENT.get() instanceof Response response) {
+            return invokeRoute(call, response);
         }
+        Admission admission;
         try {
             admission = admit(call.getArguments());
         } catch (RefusedException refusal) {
             return skipOrThrow(refusal);
         }
-        if (response != null) {
-            response.hold(method, admission);
-            response.report(admission.budgets());
-        }
         return run(call, admission);
+    }
+
+    /** Reports the route's own balances, unless it ends with a refusal, which may come from a method that it calls. */
+    private Object invokeRoute(MethodInvocation call, Response response) throws Throwable {
+        try {
+            Admission admission = response.earlierAdmission(method);
+            if (admission == null || !admission.join()) {
+                admission = admit(call.getArguments());
+                response.hold(method, admission);
+                response.report(admission.budgets());
+            }
+            return run(call, admission);
+        } catch (RefusedException refusal) {
+            if (refusal.getCause() instanceof PermitdException error) {
+                response.report(error.budgets());
+            }
+            throw refusal;
+        }
     }
 
     /** Admits a call at all limits, or at none. */
@@ -80,12 +98,13 @@ final class LimitedMethod implements MethodInterceptor {
             for (int i = 0; i < asks.length; i++) {
                 admission.add(rules.get(i).limiter().admit(asks[i]));
             }
+            // An earlier permit may have been lost during the wait for a later one.
+            if (asks.length > 1) {
+                admission.check();
+            }
             isAdmitted = true;
             return admission;
         } catch (PermitdException e) {
-            if (Response.CURRENT.get() instanceof Response response) {
-                response.report(e.budgets());
-            }
             throw RefusedException.of(e);
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
@@ -99,7 +118,7 @@ final class LimitedMethod implements MethodInterceptor {
 
     /** Skips a run of the scheduler. Code that calls a scheduled method itself must hear that it has not run. */
     private Object skipOrThrow(RefusedException refusal) {
-        if (!isScheduled(method) || !(isAsync(method) || isSchedulersThread())) {
+        if (!isScheduled(method) || !(isAsync(method) || isCalledByScheduler())) {
             throw refusal;
         }
         Level level = refusal.getStatusCode() == HttpStatus.TOO_MANY_REQUESTS ? Level.INFO : Level.WARNING;
@@ -111,10 +130,15 @@ final class LimitedMethod implements MethodInterceptor {
         return type == void.class ? null : Array.get(Array.newInstance(type, 1), 0);
     }
 
-    private static boolean isSchedulersThread() {
-        String runner = ScheduledMethodRunnable.class.getName();
-        return StackWalker.getInstance()
-                .walk(frames -> frames.anyMatch(frame -> frame.getClassName().equals(runner)));
+    /** Looks at the caller of the innermost proxy, which is the proxy of this call. */
+    private static boolean isCalledByScheduler() {
+        Predicate<Class<?>> isProxy = SpringProxy.class::isAssignableFrom;
+        return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
+                .walk(frames -> frames.<Class<?>>map(StackWalker.StackFrame::getDeclaringClass)
+                        .dropWhile(isProxy.negate())
+                        .dropWhile(isProxy)
+                        .limit(1)
+                        .anyMatch(ScheduledMethodRunnable.class::equals));
     }
 
     private Object run(MethodInvocation call, Admission admission) throws Throwable {

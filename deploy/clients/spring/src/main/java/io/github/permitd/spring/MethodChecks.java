@@ -48,14 +48,14 @@ final class MethodChecks {
                         && !MergedAnnotations.from(method).isPresent("jakarta.annotation.PreDestroy"),
                 "Spring calls a method with @PostConstruct or @PreDestroy without the proxy");
         Assert.isTrue(!KotlinDetector.isSuspendingFunction(method), "the end of a suspending function cannot be seen");
-        checkResult(ResolvableType.forMethodReturnType(method, bean), method);
+        checkResult(ResolvableType.forMethodReturnType(method, bean), method, bean);
     }
 
-    private static void checkResult(ResolvableType result, Method method) {
+    private static void checkResult(ResolvableType result, Method method, Class<?> bean) {
         Class<?> type = result.toClass();
         for (Class<?> wrapper : List.of(CompletionStage.class, HttpEntity.class)) {
             if (wrapper.isAssignableFrom(type)) {
-                checkResult(result.as(wrapper).getGeneric(), method);
+                checkResult(result.as(wrapper).getGeneric(), method, bean);
                 return;
             }
         }
@@ -63,7 +63,7 @@ final class MethodChecks {
         boolean isHidden = isAnyOf(REACTIVE, type)
                 || ReactiveAdapterRegistry.getSharedInstance().getAdapter(type) != null
                 || Future.class.isAssignableFrom(type) && !LimitedMethod.isAsync(method)
-                || isAnyOf(ONLY_FOR_ROUTES, type) && !LimitedMethod.isRoute(method);
+                || isAnyOf(ONLY_FOR_ROUTES, type) && !LimitedMethod.isRoute(method, bean);
         Assert.isTrue(
                 !isHidden,
                 "the end of a " + type.getSimpleName() + " cannot be seen; return a value or a CompletableFuture");

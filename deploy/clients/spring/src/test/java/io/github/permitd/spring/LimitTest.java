@@ -2,17 +2,20 @@ package io.github.permitd.spring;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.permitd.Lease;
 import io.github.permitd.LeaseLostException;
 import io.github.permitd.Permitd;
+import io.github.permitd.PermitdException;
 import io.github.permitd.Request;
 import io.github.permitd.TestServer;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.http.HttpServletRequest;
 import java.io.IOException;
+import java.lang.reflect.Proxy;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -41,6 +44,7 @@ import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.boot.test.web.server.LocalServerPort;
+import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.http.ResponseEntity;
 import org.springframework.scheduling.annotation.Async;
@@ -62,6 +66,7 @@ import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.context.request.async.WebAsyncTask;
+import org.springframework.web.service.annotation.GetExchange;
 import org.springframework.web.servlet.mvc.method.annotation.SseEmitter;
 
 /** Tests what is special to Spring. The scenarios in deploy/tests/webroutes have what all limiters share. */
@@ -81,7 +86,22 @@ class LimitTest {
     @EnableMethodSecurity
     @EnableTransactionManagement
     @Import({Service.class, Routes.class, Transactions.class})
-    static class Application {}
+    static class Application {
+        /** Spring makes the beans of HTTP clients and repositories in this way. */
+        @Bean
+        Geocoder geocoder() {
+            Class<?>[] types = {Geocoder.class};
+            Geocoder target = city -> city;
+            return (Geocoder) Proxy.newProxyInstance(
+                    types[0].getClassLoader(), types, (_, method, arguments) -> method.invoke(target, arguments));
+        }
+    }
+
+    interface Geocoder {
+        @GetExchange("/locate")
+        @Limit(name = "geocoder", per = "#city", rate = "2/365d", concurrency = 1, maxWait = "0s")
+        String locate(String city);
+    }
 
     static class Transactions implements PlatformTransactionManager {
         private final AtomicInteger begun = new AtomicInteger();
@@ -126,6 +146,12 @@ class LimitTest {
             work.run();
         }
 
+        @Limit(name = "first", concurrency = 1, maxWait = "1m")
+        @Limit(name = "second", concurrency = 1, maxWait = "1m")
+        void needBoth() {
+            BEGUN.add("needBoth");
+        }
+
         @PreAuthorize("#allowed")
         @Transactional
         @Limit(name = "save", rate = "1/365d")
@@ -143,6 +169,9 @@ class LimitTest {
     static class Routes {
         @Autowired
         private Service service;
+
+        @Autowired
+        private Geocoder geocoder;
 
         @GetMapping("/events")
         @Limit(name = "route", concurrency = 1, maxWait = "0s")
@@ -200,6 +229,22 @@ class LimitTest {
             service.mail("anna");
         }
 
+        @GetMapping("/remind")
+        @Limit(name = "invite", rate = "5/365d")
+        String remind() {
+            try {
+                service.mail("anna");
+                return "sent";
+            } catch (RefusedException _) {
+                return "not sent";
+            }
+        }
+
+        @GetMapping("/trip")
+        String trip() {
+            return geocoder.locate("Oslo") + " to " + geocoder.locate("Oslo");
+        }
+
         @ExceptionHandler
         ResponseEntity<String> refuse(RefusedException refusal) {
             return new ResponseEntity<>("slow down", refusal.getHeaders(), refusal.getStatusCode());
@@ -211,6 +256,9 @@ class LimitTest {
 
     @Autowired
     private Service service;
+
+    @Autowired
+    private Geocoder geocoder;
 
     @Autowired
     private Transactions transactions;
@@ -272,11 +320,27 @@ class LimitTest {
 
     private void revoke(Admission admission) throws Exception {
         Lease lease = admission.lease().orElseThrow();
-        var command =
-                new ProcessBuilder("permitd", "revoke", lease.semaphore(), lease.id(), "--yes", "--url", server.url());
+        revoke(lease.semaphore(), lease.id());
+    }
+
+    private void revoke(String semaphore, String id) throws Exception {
+        var command = new ProcessBuilder("permitd", "revoke", semaphore, id, "--yes", "--url", server.url());
         Process revoke = command.redirectErrorStream(true).start();
         String output = revoke.inputReader().readAllAsString();
         assertEquals(0, revoke.waitFor(), output);
+    }
+
+    /** Returns the id of the lease that has a limit's only permit, once there is one. */
+    private String awaitHolder(String name) throws InterruptedException {
+        while (true) {
+            try {
+                permits.semaphore(name + "/all")
+                        .acquire(Request.permits(1).limit(1).maxWait(Duration.ZERO))
+                        .close();
+            } catch (PermitdException refusal) {
+                return refusal.heldBy().orElseThrow().id();
+            }
+        }
     }
 
     @RepeatedTest(2)
@@ -369,6 +433,23 @@ class LimitTest {
     }
 
     @Test
+    void aCallDoesNotRunIfItLosesOnePermitWhileItWaitsForAnother() throws Exception {
+        Lease second =
+                permits.semaphore("second/all").acquire(Request.permits(1).limit(1));
+        var call = CompletableFuture.runAsync(service::needBoth, Thread::startVirtualThread);
+        revoke("first/all", awaitHolder("first"));
+
+        second.close();
+
+        assertInstanceOf(
+                LeaseLostException.class,
+                call.handle((_, e) -> e == null ? null : e.getCause()).join());
+        assertEquals(List.of(), List.copyOf(BEGUN));
+        assertTrue(isFree("first"));
+        assertTrue(isFree("second"));
+    }
+
+    @Test
     void aSettleAfterAnOrdinaryEndIsLogged(CapturedOutput log) throws Exception {
         service.translate(1, () -> BEGUN.add(Admission.current()));
 
@@ -400,6 +481,33 @@ class LimitTest {
         assertEquals(List.of(), List.copyOf(BEGUN));
         assertTrue(log.getAll().contains("Skipped a run of " + Service.class.getName() + ".cleanUp"), log.getAll());
         assertRefused(429, service::cleanUp);
+    }
+
+    @Test
+    void aJobThatCallsAnotherJobHearsOfItsRefusal() throws Exception {
+        service.cleanUp();
+        Runnable job = service::cleanUp;
+
+        assertRefused(429, new ScheduledMethodRunnable(job, Runnable.class.getMethod("run"))::run);
+    }
+
+    @Test
+    void aClientInterfaceIsLimitedAsAMethodAndNotAsARoute() {
+        var trip = get("/trip").join();
+
+        assertEquals("Oslo to Oslo", trip.body());
+        assertEquals(List.of(), trip.headers().allValues("RateLimit"));
+        assertRefused(429, () -> geocoder.locate("Oslo"));
+    }
+
+    @Test
+    void aRefusalThatARouteCatchesLeavesItsHeadersAlone() {
+        service.mail("anna");
+
+        var response = get("/remind").join();
+
+        assertEquals("not sent", response.body());
+        assertEquals(List.of("\"requests\";q=5;w=31536000"), response.headers().allValues("RateLimit-Policy"));
     }
 
     @Test

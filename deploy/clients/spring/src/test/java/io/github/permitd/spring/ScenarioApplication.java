@@ -67,7 +67,6 @@ class ScenarioApplication {
 
     /** Stands for a controller. */
     interface Route {
-        @PostMapping
         Object handle(List<Object> users, Object cost, Callable<Object> handler) throws Exception;
     }
 
@@ -134,7 +133,7 @@ class ScenarioApplication {
                             List.of(client, options), _ -> new Limiter(() -> client, options))));
         }
         var proxy = new ProxyFactory((Route) (_, _, inner) -> inner.call());
-        proxy.addAdvice(new LimitedMethod(method, rules));
+        proxy.addAdvice(new LimitedMethod(method, rules, true));
         Object cost = meeting.call.get("cost");
         cost = cost instanceof Map<?, ?> named ? named.get("requests") : cost;
         return ((Route) proxy.getProxy(Route.class.getClassLoader()))
