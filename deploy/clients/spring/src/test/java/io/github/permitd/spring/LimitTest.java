@@ -3,6 +3,7 @@ package io.github.permitd.spring;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -31,7 +32,6 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -119,7 +119,35 @@ class LimitTest {
         public void rollback(TransactionStatus status) {}
     }
 
-    static class Service {
+    interface Printer {
+        @Limit(name = "print", rate = "1/365d")
+        void print();
+
+        @Limit(name = "print", rate = "1/365d")
+        void preview();
+    }
+
+    static class Service implements Printer {
+        @Override
+        public void print() {}
+
+        @Override
+        @Limit(name = "preview", rate = "1/365d")
+        public void preview() {}
+
+        @Limit(name = "summary", rate = "${yearly}", cost = "800")
+        CompletableFuture<String> summarize(CompletableFuture<String> work) {
+            BEGUN.add(Admission.current());
+            return work;
+        }
+
+        @Async
+        @Scheduled(cron = "-")
+        @Limit(name = "backup", rate = "1/365d")
+        CompletableFuture<String> backUp() {
+            return CompletableFuture.completedFuture("saved");
+        }
+
         @Limit(name = "pdf", concurrencyString = "${one}", maxWait = "0s")
         <T> T render(Supplier<T> work) {
             return work.get();
@@ -251,7 +279,6 @@ class LimitTest {
         }
     }
 
-    @AutoClose
     private final HttpClient http = HttpClient.newHttpClient();
 
     @Autowired
@@ -275,6 +302,8 @@ class LimitTest {
     @AfterEach
     void forgetWhatHasBegun() {
         BEGUN.clear();
+        // A close would wait forever for the stream of a test that has failed.
+        http.shutdownNow();
     }
 
     private HttpRequest request(String path) {
@@ -450,6 +479,32 @@ class LimitTest {
     }
 
     @Test
+    void anOverrideInheritsTheLimitsUnlessItHasItsOwn() {
+        service.preview();
+        service.print();
+
+        assertRefused(429, service::preview);
+        assertRefused(429, service::print);
+    }
+
+    @Test
+    void aSettleAfterAFailedFutureCounts(CapturedOutput log) throws Exception {
+        var work = new CompletableFuture<String>();
+        service.summarize(work);
+        Admission admission = awaitBegun();
+        work.completeExceptionally(new IOException("the model fails"));
+
+        admission.settle(100);
+
+        assertFalse(log.getAll().contains("The limit summary cannot settle"), log.getAll());
+        long left;
+        do {
+            left = left("summary", "1000/365d");
+        } while (left == 200);
+        assertEquals(900, left);
+    }
+
+    @Test
     void aSettleAfterAnOrdinaryEndIsLogged(CapturedOutput log) throws Exception {
         service.translate(1, () -> BEGUN.add(Admission.current()));
 
@@ -484,11 +539,30 @@ class LimitTest {
     }
 
     @Test
+    void aRefusedJobIsSkippedOnItsExecutorToo(CapturedOutput log) {
+        assertEquals("saved", service.backUp().join());
+
+        assertNull(service.backUp().join());
+
+        assertTrue(log.getAll().contains("Skipped a run of " + Service.class.getName() + ".backUp"), log.getAll());
+    }
+
+    @Test
+    void aJobDoesNotWaitForTheRunOfAnotherInstance() throws Exception {
+        var job = Service.class.getDeclaredMethod("cleanUp");
+
+        Rule rule = Rule.parse(
+                job.getAnnotation(Limit.class), job, text -> text, options -> new Limiter(() -> permits, options));
+
+        assertEquals(Duration.ZERO, rule.maxWait());
+    }
+
+    @Test
     void aJobThatCallsAnotherJobHearsOfItsRefusal() throws Exception {
         service.cleanUp();
-        Runnable job = service::cleanUp;
+        Runnable job = () -> assertRefused(429, service::cleanUp);
 
-        assertRefused(429, new ScheduledMethodRunnable(job, Runnable.class.getMethod("run"))::run);
+        new ScheduledMethodRunnable(job, Runnable.class.getMethod("run")).run();
     }
 
     @Test
