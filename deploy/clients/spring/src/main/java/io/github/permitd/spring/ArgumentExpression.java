@@ -16,6 +16,9 @@ final class ArgumentExpression {
     private final SpelExpression expression;
     private final Map<String, Integer> positions = new HashMap<>();
 
+    /** The position of the argument if that is the whole expression, which then needs no context. Otherwise null. */
+    private final Integer onlyArgument;
+
     /** Has the caches of reflection, which all calls share. */
     private final StandardEvaluationContext shared = new StandardEvaluationContext();
 
@@ -30,6 +33,7 @@ final class ArgumentExpression {
             }
         }
         checkVariables(expression.getAST());
+        onlyArgument = text.startsWith("#") ? positions.get(text.substring(1)) : null;
     }
 
     private void checkVariables(SpelNode node) {
@@ -45,6 +49,9 @@ final class ArgumentExpression {
     }
 
     Object evaluate(Object[] arguments) {
+        if (onlyArgument != null) {
+            return arguments[onlyArgument];
+        }
         var context = new StandardEvaluationContext() {
             @Override
             public Object lookupVariable(String name) {

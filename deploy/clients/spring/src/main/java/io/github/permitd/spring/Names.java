@@ -60,6 +60,9 @@ final class Names {
                 throw new IllegalArgumentException(
                         "the user of the limit " + limit + " must be a nonempty string, a number or a UUID");
         };
+        if (isPlain(id) && limit.getBytes(UTF_8).length + id.length() < MAX_BYTES) {
+            return limit + "/" + id;
+        }
         String text = id.contains(":") ? addressOrEscaped(id) : escape(id);
         String name = limit + "/" + text;
         boolean fits = name.getBytes(UTF_8).length <= MAX_BYTES;
@@ -68,6 +71,11 @@ final class Names {
                         && !HASHED.matcher(text).find()
                 ? name
                 : shorten(limit, text);
+    }
+
+    /** Spares the usual id the patterns, none of which matches it. */
+    private static boolean isPlain(String id) {
+        return id.chars().allMatch(c -> c >= ' ' && c < '~' && c != '%' && c != '/' && c != ':');
     }
 
     /** Drops an address's port, and replaces a subscriber's IPv6 address with its /64. */
