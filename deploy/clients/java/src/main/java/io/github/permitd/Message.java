@@ -20,6 +20,10 @@ record Message(JsonObject json, String type) {
     /** The server accepts 64 KiB. The rest is for the fields that an attempt adds, such as ref and place. */
     private static final int MAX_BYTES = 63 * 1024;
 
+    // A character has at most the six bytes of an escape. A key or a value also has two quotes and a separator.
+    private static final int ESCAPE_BYTES = 6;
+    private static final int PUNCTUATION_BYTES = 3;
+
     private static final int MAX_DEPTH = 64;
     private static final Gson GSON = new GsonBuilder().disableHtmlEscaping().create();
 
@@ -56,6 +60,9 @@ record Message(JsonObject json, String type) {
 
     /** Throws in the caller's thread for what would otherwise break the connection of all leases. */
     static void checkSendable(Map<String, ?> fields) {
+        if (mostBytes(fields) <= MAX_BYTES) {
+            return;
+        }
         String text = encode(fields);
         if (!isUnicode(text)) {
             throw new IllegalArgumentException("the request has a string that is not valid Unicode");
@@ -65,6 +72,22 @@ record Message(JsonObject json, String type) {
             throw new IllegalArgumentException("the request has " + size + " bytes, the limit is " + MAX_BYTES
                     + "; send fewer or shorter attributes");
         }
+    }
+
+    /** Bounds the size of a value's JSON without encoding it. A surrogate counts as too much, since it may be alone. */
+    private static long mostBytes(Object value) {
+        long bytes = PUNCTUATION_BYTES;
+        if (value instanceof Map<?, ?> map) {
+            for (Map.Entry<?, ?> entry : map.entrySet()) {
+                bytes += mostBytes(entry.getKey()) + mostBytes(entry.getValue());
+            }
+            return bytes;
+        }
+        String text = value.toString();
+        for (int i = 0; i < text.length(); i++) {
+            bytes += Character.isSurrogate(text.charAt(i)) ? MAX_BYTES : ESCAPE_BYTES;
+        }
+        return bytes;
     }
 
     /** Returns false for a text with half of a surrogate pair, which the JDK would send as a question mark. */
