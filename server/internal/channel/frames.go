@@ -2,7 +2,6 @@ package channel
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"io"
 	"net/http"
@@ -296,14 +295,13 @@ func (c *channel) takePending() (queue []any, ping bool, reason *closeReason) {
 }
 
 // writeAll writes the messages, then a ping if one is due, and then a close frame if there is a reason.
-func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) (err error) {
+func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) error {
 	if err := c.conn.SetWriteDeadline(time.Now().Add(httpio.StreamWriteTimeout)); err != nil {
 		return err
 	}
 	buf := messageBuffers.Get().(*messageBuffer)
 	defer buf.free()
-	c.batched.ExpectMore(true) // Even one frame takes two writes if it is larger than the WebSocket's buffer.
-	defer func() { err = cmp.Or(err, c.batched.Flush()) }()
+	defer func() { _ = c.batched.Flush() }() // Frames are left in its buffer only if the loop below fails.
 	for i, m := range queue {
 		if e, ok := m.(queuedEvent); ok {
 			e.Refused = c.hub.presenter.VisibleRefusal(e.Refused, c.who.Load())
@@ -326,6 +324,8 @@ func (c *channel) writeAll(queue []any, ping bool, reason *closeReason) (err err
 		if more && buf.Len() < frameFull && c.conn.Subprotocol() == httpio.LinesProtocol {
 			continue
 		}
+		// The last frame flushes inside package websocket, so that a pong waits for a blocked write only for a second.
+		c.batched.ExpectMore(more)
 		if err := c.conn.WriteMessage(websocket.TextMessage, buf.Bytes()[:buf.Len()-1]); err != nil {
 			return err
 		}

@@ -26,11 +26,12 @@ const (
 
 const handshakeTimeout = 10 * time.Second
 
-// upgrader has small buffers, because most connections are idle holders, and messages are short.
+// upgrader has a small read buffer, because most connections are idle holders, and messages are short. A connection
+// borrows the write buffer only for a write. It holds a channel's full frame, which would otherwise take two writes.
 var upgrader = websocket.Upgrader{
 	HandshakeTimeout: handshakeTimeout,
 	ReadBufferSize:   512,
-	WriteBufferSize:  1 << 10,
+	WriteBufferSize:  10 << 10,
 	WriteBufferPool:  &sync.Pool{},
 	Subprotocols:     []string{ChannelProtocol},
 	CheckOrigin:      func(*http.Request) bool { return true }, // The middleware checkOrigin has done that.
