@@ -28,21 +28,21 @@ func (w *world) use(l lease) {
 }
 
 // runJobs competes with the other clients through permitd run. The work is done by a grandchild that never ends by
-// itself.
+// itself. The command fails, because permitd run would leave that grandchild running after a success.
 func (w *world) runJobs(ctx context.Context) {
 	codes := map[int]int{}
 	for ctx.Err() == nil {
 		limit, cancel := context.WithTimeout(w.t.Context(), recoveryTimeout)
 		job := exec.CommandContext(limit, current, "run", "two", "--limit", "2",
 			"--url", w.fronts, "--ttl", ttlMin.String(),
-			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1")
+			"--wait", waitMax.String(), "-c", "while "+judge.ShellWork+"; do sleep 0.02; done & sleep 1; exit 3")
 		job.Env = append(os.Environ(), "WORK="+w.workFile("two"))
 		job.WaitDelay = requestTimeout
 		said, err := job.CombinedOutput()
 		cancel()
 		code := job.ProcessState.ExitCode()
-		if !slices.Contains([]int{0, 69, 75, 79}, code) { // done, no server, no permit, lost
-			w.t.Errorf("permitd run: got %v, want the exit code 0, 69, 75 or 79\n%s", err, said)
+		if !slices.Contains([]int{3, 69, 75, 79}, code) { // done, no server, no permit, lost
+			w.t.Errorf("permitd run: got %v, want the exit code 3, 69, 75 or 79\n%s", err, said)
 			return
 		}
 		codes[code]++
