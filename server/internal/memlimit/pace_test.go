@@ -1,8 +1,13 @@
 package memlimit
 
 import (
+	"context"
+	"log/slog"
+	"runtime"
 	"runtime/debug"
+	"sync"
 	"testing"
+	"testing/synctest"
 )
 
 const mib = 1 << 20
@@ -92,4 +97,28 @@ func TestGOGCOverridesThePacer(t *testing.T) {
 	if got := gcPercent(); got != 123 {
 		t.Errorf("got %d%%, want 123%%", got)
 	}
+}
+
+// The cgroup allows 4 GB, but GOMEMLIMIT only 128 MiB. So a busy heap of 4 MiB or more may grow by at most 16 MiB.
+func TestWatchPacesByTheLimitThatApplies(t *testing.T) {
+	defer debug.SetGCPercent(gcPercent())
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(128 * mib))
+	t.Setenv("GOGC", "")
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := context.WithTimeout(t.Context(), applyEvery+pollEvery)
+		defer stop()
+		l := newLimit(fakeRoot(t, map[string]string{"proc/7/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "4000000000"}))
+		l.SaveMemory()
+		var watching sync.WaitGroup
+		watching.Go(func() { l.Watch(ctx, slog.New(slog.DiscardHandler), func(bool) {}, func() {}) })
+		synctest.Wait()
+
+		allocate(100)
+		runtime.GC()
+		watching.Wait()
+
+		if got := gcPercent(); got <= 60 || got > 400 {
+			t.Errorf("got %d%%, want more than 60%% and at most 400%%", got)
+		}
+	})
 }
