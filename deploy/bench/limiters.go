@@ -36,8 +36,10 @@ func (b *bench) goRoutes(source string) webCommand {
 func (b *bench) pythonRoutes(source string) webCommand {
 	path := "PYTHONPATH=" + b.inCheckout("deploy/bench/routes") + ":" + source + "/deploy/clients/python"
 	return func(port string) []string {
-		return []string{path, b.inCheckout("deploy/clients/.venv/bin/python"), "-B", "-m", "uvicorn", "--port", port,
-			"--log-level", "warning", "--lifespan", "off", "--timeout-keep-alive", "600", "routes:app"}
+		return []string{
+			path, b.inCheckout("deploy/clients/.venv/bin/python"), "-B", "-m", "uvicorn", "--port", port,
+			"--log-level", "warning", "--lifespan", "off", "--timeout-keep-alive", "600", "routes:app",
+		}
 	}
 }
 
