@@ -20,7 +20,7 @@ done
 
 # replays_exactly checks that a seed gives the same trace twice with one schedule, and another trace with another schedule.
 replays_exactly() {
-	set -- make -s replay PACKAGE=./engine/quorum TEST=TestSimulation SEED=1
+	set -- make -s replay PACKAGE=./engine TEST=TestSimulation SEED=1
 	for run in first:1 second:1 other:2; do
 		trace=$work/${run%:*}
 		"$@" SCHEDULE="${run#*:}" >"$trace" || { cat "$trace"; return 1; }
