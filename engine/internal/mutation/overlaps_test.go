@@ -276,7 +276,7 @@ var policyOverlapBugs = []overlapBug{
 	},
 	{
 		"a deleted policy gets a runner", "host.go", "DiscardsTheRunner",
-		edit{"p := h.policies[name]; p != nil && (", "p := h.policies[name]; (MUTANT || p != nil) && ("},
+		edit{"unused := run\n", "unused := run; if MUTANT && h.policies[name] == nil { l.runner = run }\n"},
 	},
 	{
 		"a failed load outlasts its reign", "host.go", "IsLoadedAgain",
