@@ -19,8 +19,9 @@ done
 . .ci/steps.sh
 
 # replays_exactly checks that a seed gives the same trace twice with one schedule, and another trace with another schedule.
+# Its argument is the package of the simulation.
 replays_exactly() {
-	set -- make -s replay PACKAGE=./engine TEST=TestSimulation SEED=1
+	set -- make -s replay PACKAGE="$1" TEST=TestSimulation SEED=1
 	for run in first:1 second:1 other:2; do
 		trace=$work/${run%:*}
 		"$@" SCHEDULE="${run#*:}" >"$trace" || { cat "$trace"; return 1; }
@@ -47,7 +48,7 @@ check() {
 	build) make build && serves_without_cgo "$PWD/permitd" ;;
 	firefox) go test -vet=off -count=1 -timeout 0 -parallel 4 -run 'AllClients/.*Firefox' ./deploy/tests/conformance -firefox ;;
 	nextjs) limits_nextjs ;;
-	replay) replays_exactly ;;
+	replay) replays_exactly ./engine/quorum && replays_exactly ./engine ;;
 	ordinary) make bench ROWS=ordinary ;;
 	*) make "$1" ;;
 	esac
