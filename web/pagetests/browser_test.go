@@ -145,7 +145,8 @@ func (p *permitd) breaksAll(name string) {
 // leaseIn returns the lease string of a grant, which begins with {"lease":"…".
 func leaseIn(grant string) string { return strings.Split(grant, `"`)[3] }
 
-// enqueueWaiters has requests wait in the queue until the test ends.
+// enqueueWaiters has requests wait in the queue until the test ends. It returns before they arrive, so a test that needs
+// an order must see each waiter before it sends the next.
 func (p *permitd) enqueueWaiters(path string, bodies ...string) {
 	for _, body := range bodies {
 		go p.mustRequestWith(http.DefaultClient, "POST", path, body) // which has no deadline
