@@ -144,3 +144,16 @@ func TestANegativeTTLIsRefused(t *testing.T) {
 		}
 	}
 }
+
+// A program removes the last name from the definition that it has read. Beside a budget, the pool would be unlimited.
+func TestAPoolWhoseLastNameWasRemovedIsRefused(t *testing.T) {
+	t.Parallel()
+	c := withBudget(t)
+	limits := &client.Limits{Slots: []string{}, Budgets: map[string]client.Budget{"tokens": {Rate: "1/1h"}}}
+
+	_, err := c.Put(t.Context(), "llm", client.Definition{Limits: limits}, 0)
+
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Field != "slots" {
+		t.Errorf("got the error %v, want a refusal of the field slots", err)
+	}
+}

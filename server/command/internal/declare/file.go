@@ -101,12 +101,17 @@ func Read(text []byte, readFile func(string) ([]byte, error), checkMemory func(i
 	return f, problems.orNil()
 }
 
-// checkSlots finds the pools of a section that have lost their last name. Only the file can tell those from a null.
+// checkSlots finds the pools of a section that have lost their last name. Only the file can tell those from a null,
+// which becomes a nil list here.
 func (f *File) checkSlots(problems *Problems, section string, definitions map[string]client.Definition) {
 	for _, name := range slices.Sorted(maps.Keys(definitions)) {
 		d := definitions[name]
-		hasSlots := d.Lists().Slots != nil && !f.lines.HasNull(section, name, "slots")
-		if err := api.CheckSlots(d.Lists().Slots, d.Limit); hasSlots && err != nil {
+		if d.Lists().Slots == nil {
+			continue
+		}
+		if f.lines.HasNull(section, name, "slots") {
+			d.Slots = nil
+		} else if err := api.CheckSlots(d.Slots, d.Limit); err != nil {
 			problems.add(asProblem(err), section, name)
 		}
 	}
