@@ -6,4 +6,4 @@ resources:
 images:
   - name: registry.invalid/permitd
     newName: registry.invalid/permitd # where you pushed the image
-    newTag: 0.25.0
+    newTag: 0.26.0

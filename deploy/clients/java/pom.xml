@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.github.permitd</groupId>
   <artifactId>permitd</artifactId>
-  <version>0.25.0</version>
+  <version>0.26.0</version>
   <description>Takes permits of counting semaphores from a permitd server</description>
   <licenses>
     <license>

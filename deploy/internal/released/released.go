@@ -25,7 +25,7 @@ type Release struct {
 }
 
 // Last is the newest release.
-var Last = Release{name: "0.24", Format: 6, commit: "8ff7afb0d5014dad36cf53090fc6ad5e969f73b6"}
+var Last = Release{name: "0.25", Format: 6, commit: "8b1252519d0ebabdb7aad0b48412f7be3f87ff2d"}
 
 // OlderRuntimes is the release whose libraries the manual offers to users of older runtimes. Tests use only those
 // libraries, so [All] leaves it out.
@@ -67,7 +67,7 @@ func (r Release) NeedProgram(t testing.TB) string {
 	return program
 }
 
-// String returns the release's name, such as "0.24".
+// String returns the release's name, such as "0.25".
 func (r Release) String() string { return r.name }
 
 // Source returns the directory of the release's source tree, which callers must not change. Its error wraps

@@ -11,7 +11,7 @@
   </properties>
   <dependencies>
     <dependency>
-      <groupId>io.github.permitd</groupId><artifactId>permitd-spring-boot-starter</artifactId><version>0.25.0</version>
+      <groupId>io.github.permitd</groupId><artifactId>permitd-spring-boot-starter</artifactId><version>0.26.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-webmvc</artifactId>
