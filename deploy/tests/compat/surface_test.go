@@ -266,6 +266,16 @@ func (a answers) shape() map[string]string {
 // removedFile lists what the last release answered and this one does not.
 const removedFile = "testdata/removed.txt"
 
+// isRemoved reports whether removedFile lists a field or a command.
+func isRemoved(name string) bool {
+	for line := range strings.Lines(readFile(removedFile)) {
+		if line = strings.TrimSpace(line); line != "" && line[0] != '#' && regexp.MustCompile(line).MatchString(name) {
+			return true
+		}
+	}
+	return false
+}
+
 func TestAnswersMessagesAndMetricsHaveAllThatTheLastReleaseHad(t *testing.T) {
 	t.Parallel()
 	was := tour(start(t, released.Last.NeedProgram(t), "--data=:memory:")).shape()
@@ -273,12 +283,7 @@ func TestAnswersMessagesAndMetricsHaveAllThatTheLastReleaseHad(t *testing.T) {
 
 	unchanged := func(field string) bool { return was[field] == is[field] }
 	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(was)), unchanged)
-	for line := range strings.Lines(readFile(removedFile)) {
-		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
-			changed = slices.DeleteFunc(changed, regexp.MustCompile(line).MatchString)
-		}
-	}
-	for _, field := range changed {
+	for _, field := range slices.DeleteFunc(changed, isRemoved) {
 		t.Errorf("%s was %s, is %q, and %s does not list it", field, was[field], is[field], removedFile)
 	}
 }
@@ -300,6 +305,10 @@ func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
 	program := released.Last.NeedProgram(t)
 	commands := [][]string{nil}
 	for i := 0; i < len(commands); i++ {
+		path := strings.Join(append([]string{"permitd"}, commands[i]...), " ")
+		if isRemoved(path) {
+			continue
+		}
 		args := append(slices.Clone(commands[i]), "--help")
 		help := run(t, 0, program, args...)
 		for _, m := range helpCommand.FindAllStringSubmatch(help, -1) {
@@ -320,7 +329,7 @@ func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
 		}
 		var out strings.Builder
 		code := command.Run(t.Context(), args, nil, &out, &out)
-		usage := strings.Join(append([]string{"  permitd"}, commands[i]...), " ")
+		usage := "  " + path
 		if code != 0 || !strings.Contains(out.String(), usage) {
 			t.Errorf("%q: exit code %d, want 0 and%s in\n%s", args, code, usage, &out)
 		}

@@ -48,7 +48,7 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 		"template describe d/*":      "  permitd template get PATTERN\n",
 		"nodes list":                 "  permitd nodes\n",
 		"token revoke ci":            "tokens file",
-		"upgrade frobnicate":         "its commands are status, finish\n",
+		"upgrade frobnicate":         "its commands are status\n",
 		"diff -f limits.yaml":        "permitd import FILE --dry-run",
 		"--json get db":              "unknown flag: --json; put flags after the command\n",
 		"import -f limits.yaml":      "usage: permitd import FILE\n",

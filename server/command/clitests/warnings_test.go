@@ -153,6 +153,6 @@ func TestWarningsAboutATokenStayOutOfItsFile(t *testing.T) {
 func TestAMistakeGetsAHint(t *testing.T) {
 	t.Parallel()
 	expectRun(t, cli.ExitUsage, "did you mean pause", "", "pasue", "db")
-	expectRun(t, cli.ExitUsage, "did you mean finish?", "", "upgrade", "finsh")
+	expectRun(t, cli.ExitUsage, "did you mean status?", "", "upgrade", "staus")
 	expectRun(t, cli.ExitData, "begins with * in quotes", "templates:\n  *: {limit: 1}", "import", "-")
 }

@@ -10,20 +10,18 @@ import (
 	"github.com/permitd/permitd/server/command/internal/cli"
 )
 
-// NewUpgrade returns the command permitd upgrade, with its subcommands.
+// NewUpgrade returns the command permitd upgrade, with its subcommand.
 func NewUpgrade() *cobra.Command {
 	cmd := &cobra.Command{Use: "upgrade", Short: "Show the storage format"}
-	cmd.AddCommand(
-		newUpgradeStatus("status", "Show the cluster's storage format"),
-		newUpgradeStatus("finish", "Do the same as status, because a new leader converts older data by itself"),
-	)
+	cmd.AddCommand(newUpgradeStatus())
 	return cmd
 }
 
-func newUpgradeStatus(name, short string) *cobra.Command {
+func newUpgradeStatus() *cobra.Command {
 	r := &cli.Remote{}
 	cmd := &cobra.Command{
-		Use: name, Short: short, Example: "  permitd upgrade " + name, Args: cobra.NoArgs,
+		Use: "status", Short: "Show the cluster's storage format", Args: cobra.NoArgs,
+		Example: "  permitd upgrade status",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
 				status, err := c.UpgradeStatus(ctx)
