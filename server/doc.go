@@ -101,7 +101,7 @@
 //
 // A server refuses fields that it does not know, so a client sends a new one only if the message "welcome" announces
 // it. Add the feature's name to Features in api/messages.go and to the comment in WelcomeMessage, and run
-// "make openapi". The Go client asks for a feature with connection.supports, in client/features.go.
+// "make openapi". The Go client keeps the announced features in connection.features.
 //
 // A field that limits the request, as "rate" does, is always sent, since it is safer to be refused than to be granted
 // without it. An older leader drops unknown fields, but refuses an unknown command. So a follower must forward such a

@@ -46,7 +46,7 @@ func announcing(features []string, heard func(text []byte)) http.HandlerFunc {
 func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 	t.Parallel()
 	required := strings.Fields("revoke budgets consume calls exclusive_key nested_in release_call unfinished stay " +
-		"rate rate_list peek refill per_user deliberate")
+		"rate rate_list peek refill per_user deliberate any limiter quota_backoff")
 	for i, missing := range required {
 		t.Run(missing, func(t *testing.T) {
 			t.Parallel()
@@ -59,8 +59,8 @@ func TestAServerThatLacksAFeatureGetsNoRequest(t *testing.T) {
 			_, acquireErr := c.Acquire(ctx, "db", request)
 			_, consumeErr := c.Consume(ctx, "db", request)
 
-			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.24 or later")
-			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.24 or later")
+			checkTooOld(t, "Acquire", acquireErr, "it needs permitd 0.25 or later")
+			checkTooOld(t, "Consume", consumeErr, "it needs permitd 0.25 or later")
 		})
 	}
 }

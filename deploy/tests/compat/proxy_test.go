@@ -104,9 +104,9 @@ func TestAProxysBackoffClosesNoPlainLimit(t *testing.T) {
 	}
 }
 
-// The upstream reports an exhausted quota. That closes a semaphore with backoff_max, but only if both the proxy's server
-// and the leader know the field for it. It never closes a plain rate, and the release always succeeds.
-func TestAnExhaustedQuotaStartsABackoffOnlyIfTheServersKnowItsField(t *testing.T) {
+// The upstream reports an exhausted quota. Whatever the releases of the proxy's server and the leader, that closes a
+// semaphore with backoff_max, and leaves a plain rate open.
+func TestAnExhaustedQuotaClosesNoPlainRate(t *testing.T) {
 	t.Parallel()
 	old := released.Last.NeedProgram(t)
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -115,13 +115,10 @@ func TestAnExhaustedQuotaStartsABackoffOnlyIfTheServersKnowItsField(t *testing.T
 		_, _ = w.Write([]byte("{}")) // The test sees a missing body.
 	}))
 	t.Cleanup(upstream.Close)
-	for name, c := range map[string]struct {
-		leader, follower string
-		backsOff         bool
-	}{
-		"the last release's follower": {current, old, false},
-		"the last release's leader":   {old, current, false},
-		"today":                       {current, current, true},
+	for name, c := range map[string]struct{ leader, follower string }{
+		"the last release's follower": {current, old},
+		"the last release's leader":   {old, current},
+		"today":                       {current, current},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -130,7 +127,7 @@ func TestAnExhaustedQuotaStartsABackoffOnlyIfTheServersKnowItsField(t *testing.T
 			run(t, 0, c.leader, "create", "rate", "--rate", "100/s", "--url", leader.url)
 			run(t, 0, c.leader, "create", "expecting", "1", "--backoff-max", "1h", "--url", leader.url)
 			follower := start(t, c.follower, data.flags()...)
-			for semaphore, want := range map[string]bool{"rate": false, "expecting": c.backsOff} {
+			for semaphore, want := range map[string]bool{"rate": false, "expecting": true} {
 				process := launch.Start(t, exec.Command(current, "proxy", semaphore,
 					"--listen", "127.0.0.1:0", "--upstream", upstream.URL, "--url", follower.url))
 				proxy := &server{t: t, url: process.AwaitLog(`proxy on (http://[\d.:]+)`)}

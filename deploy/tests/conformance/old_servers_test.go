@@ -32,7 +32,7 @@ func oldServer(t *testing.T, features func() []string) (url string) {
 }
 
 func (k *ask) failsAtOldServer() {
-	const want = "the server is too old for this library: it needs permitd 0.24 or later"
+	const want = "the server is too old for this library: it needs permitd 0.25 or later"
 	k.actor.t.Helper()
 	if e := k.failsAs("upgrade_required"); e.Unavailable || !strings.Contains(e.Detail, want) {
 		k.actor.t.Errorf("got %+v, want no outage, and the text %q", e, want)

@@ -48,10 +48,10 @@ func (p *peer) send(m message) {
 	_ = p.ws.WriteJSON(m) // the reader notices
 }
 
-// requiredFeatures are those of release 0.24, without which a library does not use a server.
+// requiredFeatures are those of release 0.25, without which a library does not use a server.
 var requiredFeatures = []string{
 	"revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay",
-	"rate", "rate_list", "peek", "refill", "per_user", "deliberate", "any",
+	"rate", "rate_list", "peek", "refill", "per_user", "deliberate", "any", "limiter", "quota_backoff",
 }
 
 func welcome() message { return message{"type": "welcome", "features": requiredFeatures} }

@@ -31,7 +31,7 @@ const clockAhead = 3_600_000
 
 const features = [
   "revoke", "budgets", "consume", "calls", "exclusive_key", "nested_in", "release_call", "unfinished", "stay", "rate",
-  "rate_list", "peek", "refill", "per_user", "deliberate", "any",
+  "rate_list", "peek", "refill", "per_user", "deliberate", "any", "limiter", "quota_backoff",
 ]
 
 // Case plays the server.

@@ -21,7 +21,7 @@ var clientBugs = []struct{ name, file, right, wrong string }{
 	{"an unused grant is only released", "channel.go", "if l.unused &&", "if !MUTANT && l.unused &&"},
 	{"a lease that was used is undone", "lease.go", "l.unused = false", "l.unused = MUTANT"},
 	{"a cancel lacks its key", "channel.go", "Key: l.request.Key}", "Key: map[bool]string{false: l.request.Key}[MUTANT]}"},
-	{"an old server gets requests", "features.go", "if !c.supports(", "if !MUTANT && !c.supports("},
+	{"an old server gets requests", "features.go", "if !slices.Contains(", "if !MUTANT && !slices.Contains("},
 	{"an outage drops a cancel", "answers.go", "!p.isServerSpecific():", "(MUTANT || !p.isServerSpecific()):"},
 	{
 		"a pong extends a lease that is not attached", "answers.go",

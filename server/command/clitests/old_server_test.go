@@ -36,7 +36,7 @@ func TestCommandsSayWhenTheServerIsTooOld(t *testing.T) {
 	defer old.Close()
 	const tooOld = "the server is too old for this library"
 	for line, want := range map[string]string{
-		"consume api --rate 5/m":      "upgrade_required: " + tooOld + ": it needs permitd 0.24 or later",
+		"consume api --rate 5/m":      "upgrade_required: " + tooOld + ": it needs permitd 0.25 or later",
 		"acquire api --cost tokens=9": "upgrade_required: " + tooOld + `: it does not know the field "cost"`,
 		"refill api":                  tooOld,
 		"topup api tokens 5":          tooOld,

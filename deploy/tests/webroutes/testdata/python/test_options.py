@@ -5,8 +5,6 @@ import uuid
 
 import permitd
 import pytest
-from permitd._connection import Connection
-from support import in_request
 
 
 @pytest.mark.parametrize(
@@ -65,13 +63,3 @@ def test_a_rate_works_outside_a_route_and_takes_a_uuid(permitd_client):
 def test_concurrency_outside_a_route_raises(permitd_client):
     with pytest.raises(RuntimeError, match="add the middleware"):
         permitd.Limiter(permitd_client, "export", concurrency=1).admit("anna")
-
-
-def test_a_server_without_the_feature_limiter_serves_only_plain_rates(permitd_client, monkeypatch):
-    monkeypatch.setattr(Connection, "has", lambda _, feature: feature != "limiter")
-    searches = permitd.Limiter(permitd_client, "search", rate="5/m", fail_open=True)
-
-    assert "RateLimit" in searches.admit("anna").headers
-    for call in lambda: searches.admit("anna", cost=2), lambda: searches.reset("anna"):
-        with pytest.raises(permitd.Problem, match="lacks the feature limiter"):
-            in_request(call)
