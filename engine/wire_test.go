@@ -10,9 +10,9 @@ import (
 	"github.com/permitd/permitd/engine/testenv"
 )
 
-// A follower of the last release has two more names for the command "acquire". The rate allows one consume an hour.
+// A follower of the last release has a second name for the command "acquire". The rate allows one consume an hour.
 func TestALeaderAppliesAnAcquireUnderEachNameOfTheCommand(t *testing.T) {
-	for _, name := range []string{"acquire", "acquire_any", "acquire_peek"} {
+	for _, name := range []string{"acquire", "acquire_limiter"} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork()
 			n.start(t, "leader", newMemoryNodes(1), Config{})
@@ -29,18 +29,6 @@ func TestALeaderAppliesAnAcquireUnderEachNameOfTheCommand(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// A leader of the last release would drop the field, and charge a web request twice.
-func TestAFollowerSendsALimitersAcquireInACommandThatAnOlderLeaderRefuses(t *testing.T) {
-	a := &Acquire{Limiter: &semaphore.Limiter{Within: "first"}}
-	s := &sender{} // Without a goroutine, the command stays in the queue.
-
-	s.command(command{Acquire: a})
-
-	if got := s.queue[0].(*command); got.AcquireLimiter != a || got.Acquire != nil {
-		t.Errorf("got %+v, want only acquire_limiter", got)
 	}
 }
 

@@ -11,45 +11,43 @@ import (
 	"github.com/permitd/permitd/server/limiter"
 )
 
-// newLimiter returns a limiter that would pass a request if it took a failure for an outage.
-func newLimiter(t *testing.T, c *client.Client, name string, concurrency int) *limiter.Limiter {
-	options := limiter.Options{Rate: "1000/365d", Concurrency: concurrency, FailOpen: true, UnavailableAfter: testenv.Patience}
-	l, err := limiter.New(c, name, options)
+// admitTwice has a web request take the only permit of chat/anna, and then pay an estimate of 800.
+func admitTwice(t *testing.T, c *client.Client) (first, second *limiter.Admission) {
+	t.Helper()
+	options := limiter.Options{Rate: "1000/365d", Concurrency: 1, UnavailableAfter: testenv.Patience}
+	chats, err := limiter.New(c, "chat", options)
 	testenv.NoError(t, err)
-	return l
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
+	first, firstPassed := chats.Admit(w, r, "anna")
+	second, secondPassed := chats.Admit(w, r, "anna", limiter.Call{Cost: new(int64(800))})
+	if !firstPassed || !secondPassed {
+		t.Fatalf("got the status %d, want two admissions", w.Code)
+	}
+	return first, second
 }
 
-// The last release does not know what a limiter's request has paid. Until the leader is upgraded, only a plain rate works.
-func TestALimiterWithAConcurrencyFailsUnderTheLastReleasesLeader(t *testing.T) {
+// A follower forwards a limiter's request with all its fields, whichever of the two servers has been upgraded.
+// Without them, the second admission would wait for the permit of the first.
+func TestALimiterAdmitsTwiceThroughAFollowerOfTheOtherRelease(t *testing.T) {
 	t.Parallel()
 	previous := released.Last.NeedProgram(t)
-	redis := addresses(startRedis(t, 1)...)
-	leader, follower := newServer(t), newServer(t)
-	leader.restart(previous, "--redis", redis, "--advertise", leader.Addr)
-	follower.restart(current, "--redis", redis, "--advertise", follower.Addr)
+	for name, programs := range map[string]struct{ leader, follower string }{
+		"the last release's leader":   {previous, current},
+		"the last release's follower": {current, previous},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			redis := addresses(startRedis(t, 1)...)
+			leader, follower := newServer(t), newServer(t)
+			leader.restart(programs.leader, "--redis", redis, "--advertise", leader.Addr)
+			follower.restart(programs.follower, "--redis", redis, "--advertise", follower.Addr)
 
-	check := func(url string, wantWithConcurrency int) {
-		t.Helper()
-		c := connect(t, url)
-		_, err := c.Consume(t.Context(), "ready", client.Request{Rate: "100/s", Wait: testenv.Patience})
-		testenv.NoError(t, err)
-		for concurrency, want := range []int{http.StatusOK, wantWithConcurrency} {
-			l := newLimiter(t, c, []string{"search", "chat"}[concurrency], concurrency)
-			response := httptest.NewRecorder()
-			if a, ok := l.Admit(response, httptest.NewRequest(http.MethodGet, "/", nil), url); ok {
-				a.Release()
-			}
-			if response.Code != want {
-				t.Errorf("%s: got the status %d with the concurrency %d, want %d", url, response.Code, concurrency, want)
-			}
-		}
+			first, second := admitTwice(t, connect(t, follower.URL))
+
+			second.Release()
+			first.Release()
+		})
 	}
-	check(leader.URL, http.StatusInternalServerError)
-	check(follower.URL, http.StatusInternalServerError)
-
-	leader.restart(current, "--redis", redis, "--advertise", leader.Addr)
-	check(leader.URL, http.StatusOK)
-	check(follower.URL, http.StatusOK)
 }
 
 // The server is rolled back while a request holds a permit, and a lease of weight 0 within it.
@@ -61,13 +59,7 @@ func TestTheLastReleaseSettlesALeaseOfWeightZero(t *testing.T) {
 	s.restart(current, "--data", data)
 	expect(t, 0, "", "template", "put", "chat/*", "--limit", "1", "--ttl", "10m", "--url", s.URL)
 	c := connect(t, s.URL)
-	chats := newLimiter(t, c, "chat", 1)
-	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
-	first, _ := chats.Admit(w, r, "anna")
-	second, ok := chats.Admit(w, r, "anna", limiter.Call{Cost: new(int64(800))})
-	if !ok {
-		t.Fatalf("got the status %d, want two admissions", w.Code)
-	}
+	first, second := admitTwice(t, c)
 
 	s.restart(previous, "--data", data)
 	testenv.NoError(t, second.Settle(100))
