@@ -32,3 +32,12 @@ func TestOnlyAProcessThatIsKnownToBeInAnotherSessionIsKept(t *testing.T) {
 		t.Errorf("the job's processes (-want +got):\n%s", diff)
 	}
 }
+
+// The pids have wrapped around between the start of tee and that of the worker, which writes to tee's pipe.
+func TestTheStartTimeAndNotThePIDTellsWhichProcessIsOlder(t *testing.T) {
+	t.Parallel()
+	tee, worker := processInfo{pid: 32000, startTicks: 99}, processInfo{pid: 300, startTicks: 100}
+	if got := compareStart(tee, worker); got >= 0 {
+		t.Errorf("got the order %d, want tee before the worker", got)
+	}
+}
