@@ -20,12 +20,12 @@
 //
 // The rest of this comment is for those who change the server.
 //
-// Start with routes.go, which has the middleware and the table of endpoints. server.go builds the parts. The prefix of
-// most other files is their role:
+// The server is an Echo application. Start with routes.go, which has the table of routes, and http_middleware.go, which
+// has the middleware for all requests. server.go builds the parts. The prefix of most other files is their role:
 //
 //	server  background work and shutdown
 //	access  who is served: origins, tokens and overload
-//	http    the other middleware, and traces
+//	http    the other middleware, the error handler, and traces
 //	rest    the handlers for holders: acquire, consume, hold, renew, release and FleetLock, and those for monitoring
 //
 // # The parts
@@ -33,7 +33,7 @@
 // All else is in packages under internal. Each imports only those above it in this list, and none imports this package.
 //
 //	api       the JSON types that apitype lacks, the channel's messages, errors, and what a token may not see
-//	httpio    what all handlers need: decoding, answers and pages
+//	httpio    Echo's binder and serializer, and what else all handlers need
 //	eventlog  the log of what operators did and what happened to the cluster
 //	cluster   how a server reaches the leader
 //	watch     the polling of what lease channels watch
@@ -48,9 +48,9 @@
 //
 // # A REST acquire
 //
-//  1. POST /v1/semaphores/db/acquire enters ServeHTTP, and gets a request id (routes.go, http_middleware.go).
+//  1. POST /v1/semaphores/db/acquire is routed by Echo (routes.go), and gets a request id (http_middleware.go).
 //  2. Its origin, its token and its user's load are checked (the files access_*.go).
-//  3. The handler (rest_acquire.go) decodes the parameters (httpio/request.go) into an engine.Acquire (api/acquire.go).
+//  3. The handler (rest_acquire.go) binds the parameters (httpio/request.go), and builds an engine.Acquire (api/acquire.go).
 //  4. The engine asks the leader. If another server leads, it uses the connection of cluster/link.go.
 //  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
 //     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.
@@ -74,9 +74,12 @@
 //
 // # Adding an endpoint or an error
 //
-// An endpoint is a line in routes.go, and a handler with its comment for the API document. Most handlers belong in
-// package operator, whose comment has their steps. A new type of request also needs an example in
-// openapi/generate/examples.go. Then run "make openapi docs".
+// An endpoint is a line in routes.go, which names its scope, and an echo.HandlerFunc with its comment for the API
+// document. Most handlers belong in package operator, whose comment has their steps. A new type of request also needs
+// an example in openapi/generate/examples.go. Then run "make openapi docs".
+//
+// Echo reuses a context, so no goroutine may use one after its handler has returned. A handler that flushes must write
+// through httpio.Writer.
 //
 // An error has its kind in api/problems.go. Kinds are stable, since programs rely on them. The text says what to do.
 //

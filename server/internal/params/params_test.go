@@ -43,7 +43,7 @@ func (in input) decode() (got request, err error) {
 	if name, value, ok := strings.Cut(in.header, ": "); ok {
 		r.Header.Set(name, value)
 	}
-	text, err := params.ObjectOf(r, []byte(in.body), &got)
+	text, err := params.ObjectOf(params.Request{Request: r}, []byte(in.body), &got)
 	if err == nil {
 		err = params.Unmarshal(text, &got)
 	}

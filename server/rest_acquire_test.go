@@ -1,0 +1,33 @@
+package server_test
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/permitd/permitd/server/internal/assert"
+	"github.com/permitd/permitd/server/internal/servertest"
+)
+
+// unflushable is a connection that buffers a response, and then fails to send it.
+type unflushable struct{ *httptest.ResponseRecorder }
+
+func (unflushable) FlushError() error { return errors.New("connection reset") }
+
+// Echo's Response hides the error of a flush, so the permit would stay taken for its whole TTL.
+func TestAGrantThatCannotBeFlushedIsGivenBack(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	w := unflushable{httptest.NewRecorder()}
+	r := httptest.NewRequest("POST", "http://localhost"+db+"/acquire?limit=1&ttl=1h", nil)
+	defer func() {
+		if got := recover(); got != http.ErrAbortHandler {
+			t.Errorf("got the panic %v, want http.ErrAbortHandler", got)
+		}
+		assert.Contains(t, w.Body.String(), `"lease":`)
+		s.MustAcquire("db", "limit=1&wait=1m") // The first lease would stay for an hour.
+	}()
+
+	s.ServeHTTP(w, r)
+}
