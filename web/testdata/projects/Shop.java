@@ -1,9 +1,11 @@
 package example;
 
+import io.github.permitd.*;
 import io.github.permitd.spring.*;
 import jakarta.servlet.Filter;
 import jakarta.servlet.http.*;
 import java.security.Principal;
+import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.context.annotation.Bean;
@@ -36,6 +38,11 @@ public class Shop {
       return examples.render("an order");
     }
 
+    @PostMapping("/login")
+    ResponseEntity<Void> logIn(@RequestBody String password) throws InterruptedException {
+      return ResponseEntity.status(examples.logIn("anna@example.com", password) ? 200 : 401).build();
+    }
+
     @PostMapping("/clean-up")
     void cleanUp() {
       examples.cleanUp();
@@ -45,6 +52,12 @@ public class Shop {
   @RestController
   static class Examples {
     record Answer(String text, long tokens) {}
+
+    @Autowired Permitd permits;
+
+    static boolean isPassword(String email, String password) {
+      return password.equals("right");
+    }
 
     static Answer askModel(String prompt) {
       return new Answer("an answer", Long.parseLong(prompt));

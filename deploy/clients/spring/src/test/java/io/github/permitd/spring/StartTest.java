@@ -1,5 +1,6 @@
 package io.github.permitd.spring;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -15,6 +16,8 @@ import java.lang.annotation.RetentionPolicy;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
@@ -28,8 +31,15 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.core.io.ClassPathResource;
 import org.springframework.http.HttpStatus;
 import org.springframework.http.ResponseEntity;
+import org.springframework.jms.annotation.JmsListener;
+import org.springframework.messaging.handler.annotation.MessageMapping;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.web.bind.annotation.GetMapping;
+import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.reactive.config.WebFluxConfigurationSupport;
 import org.springframework.web.servlet.mvc.method.annotation.SseEmitter;
+import reactor.core.publisher.Flux;
 
 /** Tests how an application starts and stops. */
 class StartTest {
@@ -79,6 +89,72 @@ class StartTest {
     static class MisspeltParameter {
         @Limit(name = "a", rate = "1/s", cost = "1 + #usr.length()")
         void run(String user) {}
+    }
+
+    @Fails("@plan is no bean")
+    static class MisspeltBean {
+        @Limit(name = "a", rate = "@plan.rateOf(#user)")
+        void run(String user) {}
+    }
+
+    @Fails("user needs a #")
+    static class BareParameter {
+        @Limit(name = "a", rate = "1/s", per = "user.toLowerCase()")
+        void run(String user) {}
+    }
+
+    @Fails("user needs a #")
+    static class BareArgumentOfACall {
+        @Limit(name = "a", rate = "@environment.getProperty(user)")
+        void run(String user) {}
+    }
+
+    @Fails("plans needs a # for a parameter, or an @")
+    static class BareBeanInARate {
+        @Limit(name = "a", rate = "plans.free()")
+        void run() {}
+    }
+
+    @Fails("#request is no parameter")
+    static class RequestOutsideARoute {
+        @Limit(name = "a", rate = "1/s", per = "#request.remoteAddr")
+        void run() {}
+    }
+
+    @Fails("move that to per")
+    static class ExpressionInAName {
+        @Limit(name = "order-#{#id}", rate = "1/s")
+        void run(String id) {}
+    }
+
+    @Fails("maxWait = \"1h\" to queue calls, or maxWait = \"0s\" to drop them")
+    static class AsyncWithoutAWait {
+        @Async
+        @Limit(name = "a", concurrency = 2)
+        void run() {}
+    }
+
+    @Fails("no caller would hear")
+    static class ListenerWithoutAWait {
+        @JmsListener(destination = "orders")
+        @JmsListener(destination = "returns")
+        @Limit(name = "a", concurrency = 2)
+        void run() {}
+    }
+
+    @Fails("only a controller")
+    @Limit(name = "a", rate = "1/s")
+    static class LimitedService {
+        void run() {}
+    }
+
+    @Fails("different names")
+    @RestController
+    @Limit(name = "a", concurrency = 1)
+    static class OneNameForARouteAndItsController {
+        @GetMapping
+        @Limit(name = "a", concurrency = 1)
+        void run() {}
     }
 
     @Fails("another limit named a")
@@ -153,6 +229,34 @@ class StartTest {
         }
     }
 
+    /** Has what looks like the mistakes above, and is none. */
+    static class Lookalikes {
+        @Async
+        @Scheduled(cron = "-")
+        @Limit(name = "a", rate = "1/s")
+        void job() {}
+
+        @MessageMapping("/chat")
+        @Limit(name = "a", rate = "1/s")
+        void answerAUser() {}
+
+        @JmsListener(destination = "orders")
+        @Limit(name = "a", rate = "1/s", maxWait = "0s")
+        void listen() {}
+
+        @Limit(name = "a", rate = "1/s", per = "#headers[tenant]", cost = "#pages.?[length() > 0].![bytes].size()")
+        void print(Map<String, String> headers, List<String> pages) {}
+    }
+
+    @RestController
+    static class Chat {
+        @GetMapping
+        @Limit(name = "chat", concurrency = 1)
+        Flux<String> run() {
+            return null;
+        }
+    }
+
     static class Worker {
         @Limit(name = "work", concurrency = 1, unavailableAfter = "${patience:1m}")
         String run() {
@@ -203,6 +307,27 @@ class StartTest {
                 String want = bean.getAnnotation(Fails.class).value();
                 assertTrue(got.contains(want), "got \"" + got + "\", want \"" + want + "\" in it");
             }
+        }
+    }
+
+    @Test
+    void whatOnlyLooksLikeAMistakeStarts() {
+        try (var context = application()) {
+            context.register(Lookalikes.class, Chat.class);
+
+            assertDoesNotThrow(() -> start(context));
+        }
+    }
+
+    @Test
+    void aReactiveRouteOfWebFluxFailsTheStart() {
+        try (var context = application()) {
+            context.register(WebFluxConfigurationSupport.class, Chat.class);
+
+            String got =
+                    assertThrows(RuntimeException.class, () -> start(context)).getMessage();
+
+            assertTrue(got.contains("the end of a Flux cannot be seen"), got);
         }
     }
 
