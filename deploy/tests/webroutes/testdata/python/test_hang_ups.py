@@ -189,6 +189,25 @@ def test_a_generator_that_the_collector_closes_settles(app, chats, is_async):
     asyncio.run(main())
 
 
+def test_a_blocking_generator_that_settles_its_running_total_needs_no_collector(app, chats):
+    totals, bodies = [], []
+
+    def words(admission):
+        while True:
+            totals.append(len(totals) + 1)
+            admission.settle(totals[-1])
+            yield "hello"
+
+    @app.post("/")
+    def route():
+        bodies.append(words(chats.admit("anna", cost=800)))
+        return StreamingResponse(bodies[0])
+
+    asyncio.run(hang_up_on(app))
+
+    assert left(chats, "chat") == {"requests": 1000 - totals[-1]}
+
+
 @pytest.mark.parametrize("kind", [EventSourceResponse, StreamingResponse])
 def test_an_async_route_with_yield_settles_without_the_collector(app, chats, kind):
     async def admit():
