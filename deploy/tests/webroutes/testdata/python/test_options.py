@@ -61,5 +61,5 @@ def test_a_rate_works_outside_a_route_and_takes_a_uuid(permitd_client):
 
 
 def test_concurrency_outside_a_route_raises(permitd_client):
-    with pytest.raises(RuntimeError, match="add the middleware"):
+    with pytest.raises(RuntimeError, match="use the client's acquire.*add the middleware"):
         permitd.Limiter(permitd_client, "export", concurrency=1).admit("anna")
