@@ -1,0 +1,36 @@
+"""A request that admits each of its steps keeps no admission that has ended."""
+
+import gc
+import weakref
+
+import permitd
+import pytest
+from support import PATIENCE, await_equal, in_request
+
+
+@pytest.mark.parametrize(
+    ("finish", "user_of", "want"),
+    [
+        (lambda admission: admission.settle(1), lambda step: "anna", 2),
+        (lambda admission: None, lambda step: "anna", 101),
+        (lambda admission: admission.lease.release(), lambda step: "anna", 1),
+        (lambda admission: admission.lease.release(), lambda step: step, 1),
+    ],
+    ids=["settled", "unsettled", "released", "released, with another user each"],
+)
+def test_a_loop_keeps_only_its_open_leases(permitd_client, finish, user_of, want):
+    chats = permitd.Limiter(permitd_client, "chat", rate="1000/365d", concurrency=1, unavailable_after=PATIENCE)
+    leases = weakref.WeakSet()
+
+    def count_leases():
+        gc.collect()
+        return len(leases)
+
+    def route():
+        for step in range(150):
+            admission = chats.admit(user_of(step), cost=2)
+            finish(admission)
+            leases.add(admission.lease)
+        await_equal(count_leases, want)
+
+    in_request(route)
