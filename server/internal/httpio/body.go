@@ -55,7 +55,7 @@ func ReadBody(c echo.Context, maxBytes int64) ([]byte, error) {
 	var body bytes.Buffer
 	// Do not allocate all that is announced, since it may never come.
 	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
-	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, rc: rc}, maxBytes+1)
+	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, w: c.Response()}, maxBytes+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
 		if limits := limitsOf(c); limits != nil {
@@ -157,10 +157,11 @@ func EndUpload(c echo.Context) {
 // sending.
 type idleTimeoutReader struct {
 	io.Reader
-	rc *http.ResponseController
+	w http.ResponseWriter
 }
 
 func (r idleTimeoutReader) Read(b []byte) (int, error) {
-	_ = r.rc.SetReadDeadline(time.Now().Add(bodyIdleTimeout)) // fails only without a connection, in tests
+	// This fails only without a connection, in tests.
+	_ = http.NewResponseController(r.w).SetReadDeadline(time.Now().Add(bodyIdleTimeout))
 	return r.Reader.Read(b)
 }
