@@ -13,6 +13,7 @@ import (
 	"github.com/permitd/permitd/engine/shellword"
 	"github.com/permitd/permitd/server/client"
 	"github.com/permitd/permitd/server/command/internal/cli"
+	"github.com/permitd/permitd/server/internal/api"
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
@@ -162,6 +163,13 @@ func (f definitionFields) definition(cmd *cobra.Command, args []string) (d clien
 	}
 	if _, err := f.expandRates(nil /* current */, false /* keepsOthers */); err != nil {
 		return d, err
+	}
+	if slots, hasSlots := f["slots"]; hasSlots {
+		names, _ := slots.([]string)
+		limit, _ := f["limit"].(int)
+		if err := api.CheckSlots(names, limit); err != nil {
+			return d, err
+		}
 	}
 	limitIsOptional := f["slots"] != nil || f["budgets"] != nil || f["share_budgets"] != nil
 	if f["limit"] == 0 && limitIsOptional {
