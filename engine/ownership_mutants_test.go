@@ -28,8 +28,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a displaced call releases", file: "semaphore/lease.go",
-		old:        "err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.noteCollected(r)",
-		new:        "!MUTANT && err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.noteCollected(r)",
+		old:        "err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.leases.noteCollected(r)",
+		new:        "!MUTANT && err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.leases.noteCollected(r)",
 		searchCase: "library+library", violation: "its release ends the lease",
 	},
 	{
@@ -59,8 +59,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a cancel misses a call with a place", file: "semaphore/lease_ownership.go",
-		old:        "return s.calls[key{qualifiedUser, id}]",
-		new:        "if MUTANT { return nil }; return s.calls[key{qualifiedUser, id}]",
+		old:        "return ix.calls[key{qualifiedUser, id}]",
+		new:        "if MUTANT { return nil }; return ix.calls[key{qualifiedUser, id}]",
 		searchCase: "library_with_place", violation: "the lease stays taken",
 	},
 	{
@@ -77,8 +77,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a run takes over a lease that another has paid for", file: "semaphore/retry_answers.go",
-		old:        "case s.mustStartAnew(r, a):",
-		new:        "case !MUTANT && s.mustStartAnew(r, a):",
+		old:        "case s.requests.mustStartAnew(r, a):",
+		new:        "case !MUTANT && s.requests.mustStartAnew(r, a):",
 		searchCase: "run+run+cut_off+metered", violation: "and pays nothing",
 	},
 	{

@@ -90,8 +90,8 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"balance.Fill(name, sem.unpaidFence, nil); if MUTANT { return }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
-		"a consume refills only one tenant", "engine/semaphore/budget_peek.go", "fill(balance, s.rulesOfKey(key).Budgets)",
-		"fill(balance, s.rulesOfKey(key).Budgets); if MUTANT { break }", "engine/semaphore", "RefillInAConsume",
+		"a consume refills only one tenant", "engine/semaphore/budget_peek.go", "fill(balance, s.catalog.rulesOfKey(key).Budgets)",
+		"fill(balance, s.catalog.rulesOfKey(key).Budgets); if MUTANT { break }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
 		"a weight warns of only one budget", "engine/semaphore/budget_cost_names.go", "if warning := sem.warnOfCounts(",
