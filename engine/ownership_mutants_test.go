@@ -77,8 +77,8 @@ var ownershipMutants = []struct {
 	},
 	{
 		name: "a run takes over a lease that another has paid for", file: "semaphore/retry_answers.go",
-		old:        "case s.requests.mustStartAnew(r, a):",
-		new:        "case !MUTANT && s.requests.mustStartAnew(r, a):",
+		old:        "case r.mustStartAnew(s.now, a):",
+		new:        "case !MUTANT && r.mustStartAnew(s.now, a):",
 		searchCase: "run+run+cut_off+metered", violation: "and pays nothing",
 	},
 	{

@@ -1,4 +1,4 @@
-// Package rateroom keeps a crowd of new names with a rate from harming other names.
+// Package ratenames keeps a crowd of new names with a rate from harming other names.
 //
 // A web service names a rate for each visitor, so outsiders decide how many names it has. None can be dropped before
 // it has refilled. So one user's names with a rate get only half of the semaphores and of the memory, which is that
@@ -17,7 +17,7 @@
 //     as soon as it has refilled, and has been idle for a second.
 //
 // The overflow of a route counts as a route of its own in the reserve.
-package rateroom
+package ratenames
 
 import (
 	"strings"

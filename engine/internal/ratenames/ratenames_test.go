@@ -1,4 +1,4 @@
-package rateroom
+package ratenames
 
 import (
 	"fmt"
