@@ -21,44 +21,44 @@ var ownershipMutants = []struct {
 	violation string
 }{
 	{
-		name: "a displaced call attaches", file: "semaphore/lease.go",
+		name: "a displaced call attaches", file: "semaphore/state_lease.go",
 		old:        "staleAttemptError()\n\t}\n\tif err := r.checkCall(ref.Call); err != nil {",
 		new:        "staleAttemptError()\n\t}\n\tif err := r.checkCall(ref.Call); !MUTANT && err != nil {",
 		searchCase: "library+rest", violation: "its attach takes the lease back",
 	},
 	{
-		name: "a displaced call releases", file: "semaphore/lease.go",
+		name: "a displaced call releases", file: "semaphore/state_lease_end.go",
 		old:        "err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.leases.noteCollected(r)",
 		new:        "!MUTANT && err != nil {\n\t\treturn Released{}, err\n\t}\n\ts.leases.noteCollected(r)",
 		searchCase: "library+library", violation: "its release ends the lease",
 	},
 	{
-		name: "a displaced call acquires", file: "semaphore/retry_answers.go",
+		name: "a displaced call acquires", file: "semaphore/state_retry.go",
 		old:        "|| r.isDisplaced(a.Call)",
 		new:        "|| !MUTANT && r.isDisplaced(a.Call)",
 		searchCase: "library+rest", violation: "its acquire takes the lease back",
 	},
 	{
-		name: "the next leader forgets the displaced calls", file: "semaphore/store_write.go",
+		name: "the next leader forgets the displaced calls", file: "semaphore/records_lease.go",
 		old:        "record.DisplacedCalls = r.displacedCalls",
 		new:        "if !MUTANT { record.DisplacedCalls = r.displacedCalls }",
 		searchCase: "library+library", violation: "is displaced",
 	},
 	{
-		name: "a resent acquire survives an attach", file: "semaphore/retry_answers.go",
+		name: "a resent acquire survives an attach", file: "semaphore/state_retry.go",
 		old:        "case r.isFormerAcquire(a.ID) ",
 		new:        "case r.isFormerAcquire(a.ID) && !(MUTANT && a.ID == r.latestAcquireID) ",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
-		name: "a resent acquire is compared by the number of its attempt", file: "semaphore/retry_answers.go",
+		name: "a resent acquire is compared by the number of its attempt", file: "semaphore/state_retry.go",
 		old: "// The server or the client has sent the call again",
 		new: "if MUTANT && a.ID == r.latestAcquireID && a.Call.Attempt == r.call.Attempt {\n" +
 			"s.replayGrant(r, a); break }\n// The server or the client has sent the call again",
 		searchCase: "raw_channel+rest+cut_off", violation: "gets the lease, although",
 	},
 	{
-		name: "a cancel misses a call with a place", file: "semaphore/lease_ownership.go",
+		name: "a cancel misses a call with a place", file: "semaphore/request_index_attempts.go",
 		old:        "return ix.calls[key{qualifiedUser, id}]",
 		new:        "if MUTANT { return nil }; return ix.calls[key{qualifiedUser, id}]",
 		searchCase: "library_with_place", violation: "the lease stays taken",
@@ -70,19 +70,19 @@ var ownershipMutants = []struct {
 		searchCase: "run+cut_off", violation: "no other run can take its key over",
 	},
 	{
-		name: "a run that dies in its retry keeps its key", file: "semaphore/request.go",
+		name: "a run that dies in its retry keeps its key", file: "semaphore/state_wait.go",
 		old:        "case r.state == stateHeld && r.exclusiveKey.on",
 		new:        "case !MUTANT && r.state == stateHeld && r.exclusiveKey.on",
 		searchCase: "run", violation: "no other run can take its key over",
 	},
 	{
-		name: "a run takes over a lease that another has paid for", file: "semaphore/retry_answers.go",
+		name: "a run takes over a lease that another has paid for", file: "semaphore/state_retry.go",
 		old:        "case r.mustStartAnew(s.now, a):",
 		new:        "case !MUTANT && r.mustStartAnew(s.now, a):",
 		searchCase: "run+run+cut_off+metered", violation: "and pays nothing",
 	},
 	{
-		name: "a run's retry counts as another job", file: "semaphore/retry_exclusive_key.go",
+		name: "a run's retry counts as another job", file: "semaphore/state_retry_exclusive_key.go",
 		old:        "a.Call.ID != r.call.ID\n\tif !isOtherJob",
 		new:        "(MUTANT || a.Call.ID != r.call.ID)\n\tif !isOtherJob",
 		searchCase: "run+run+metered", violation: "pays again",

@@ -11,7 +11,7 @@ import (
 )
 
 // The model of ownership lets one to three callers compete for the lock db through two servers, most of them with the
-// same key. Messages are lost, late and repeated, and leaders fail. It checks the rule of semaphore/lease_ownership.go.
+// same key. Messages are lost, late and repeated, and leaders fail. It checks the rule of semaphore/request_ownership.go.
 //
 // The state, the leader's rounds, the records, and the servers' commands and requests are the real code. The model
 // stands in for these parts:

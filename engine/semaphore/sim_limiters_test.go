@@ -2,7 +2,7 @@ package semaphore
 
 import "slices"
 
-// This file has the operations of a limiter for web routes (request_limiter.go). Their leases then meet all the other
+// This file has the operations of a limiter for web routes (state_limiter.go). Their leases then meet all the other
 // operations of the generator (sim_test.go), such as late attempts, failovers and losses of data.
 
 // admitAgain sends a request that names a lease in Within, which may have ended, or belong to another user or

@@ -85,7 +85,8 @@ func (a *account) debtMaxOf(h Holder) float64 {
 	return a.debtMax()
 }
 
-// fill enters an operator's refill. budget_quota_model_test.go checks exactly what a quota keeps after a loss of data.
+// fill enters an operator's refill. state_usage_quota_model_test.go checks exactly what a quota keeps after a loss of
+// data.
 func (a *account) fill() {
 	full := a.full()
 	mayKeepSpent := a.book.lostData && a.isQuota()

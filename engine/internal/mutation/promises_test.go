@@ -20,11 +20,11 @@ func addPromiseMutants(mutants *Set) {
 			"c.checkLeases()", "if !MUTANT { c.checkLeases() }", simulation,
 		},
 		{
-			"a grace cuts a renewal short", "engine/semaphore/lease.go",
+			"a grace cuts a renewal short", "engine/semaphore/state_lease.go",
 			"r.promisedEnd = r.lease.End", "if !MUTANT { r.promisedEnd = r.lease.End }", simulation,
 		},
 		{
-			"a late cancel undoes a reboot lock", "engine/semaphore/lease.go",
+			"a late cancel undoes a reboot lock", "engine/semaphore/state_lease.go",
 			"if r.lease.Holder.IsRebootLock() {", "if !MUTANT && r.lease.Holder.IsRebootLock() {", simulation,
 		},
 		{
@@ -32,7 +32,7 @@ func addPromiseMutants(mutants *Set) {
 			"return admission.Gone(", "return !MUTANT && admission.Gone(", simulation,
 		},
 		{
-			"a failover forgets that a reboot lock was confirmed", "engine/semaphore/lease.go",
+			"a failover forgets that a reboot lock was confirmed", "engine/semaphore/state_lease.go",
 			"r.lease.Attach++ // Leaders", "if !MUTANT { r.lease.Attach++ } // Leaders", scenarios,
 		},
 		{
@@ -45,7 +45,7 @@ func addPromiseMutants(mutants *Set) {
 			Suite{Dir: filepath.Join(root, "server/httptests"), Run: "SteadyState"},
 		},
 		{
-			"a failover forgets the promised end", "engine/semaphore/store_load.go",
+			"a failover forgets the promised end", "engine/semaphore/records_lease.go",
 			"r.promisedEnd = record.PromisedEnd", "if !MUTANT { r.promisedEnd = record.PromisedEnd }", scripts,
 		},
 		{

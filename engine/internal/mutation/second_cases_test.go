@@ -8,19 +8,19 @@ import "path/filepath"
 // with one of each notices none of them. file is relative to the module's root, and run selects tests in dir.
 var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 	{
-		"a second name has the price of the first", "engine/semaphore/request_any.go", "d := &a.Decisions[i]",
+		"a second name has the price of the first", "engine/semaphore/state_any.go", "d := &a.Decisions[i]",
 		"d := new(a.Decisions[i]); if MUTANT { d.Cost = a.Decisions[0].Cost }", "engine", "OfAny",
 	},
 	{
-		"a request keeps its first name's price", "engine/semaphore/request_any.go", "r.waiter = m.waiter",
+		"a request keeps its first name's price", "engine/semaphore/state_any.go", "r.waiter = m.waiter",
 		"if MUTANT { m.waiter.cost = r.waiter.cost }; r.waiter = m.waiter", "engine", "OfAny",
 	},
 	{
-		"a second name has the priority of the first", "engine/semaphore/request_any.go", "return one, d.Failed",
+		"a second name has the priority of the first", "engine/semaphore/state_any.go", "return one, d.Failed",
 		"if MUTANT { one.Priority = a.Decisions[0].Priority }; return one, d.Failed", "engine", "OfAny",
 	},
 	{
-		"a lease names the first name's policy", "engine/semaphore/request_any.go", "r.semaphores = m.semaphores",
+		"a lease names the first name's policy", "engine/semaphore/state_any.go", "r.semaphores = m.semaphores",
 		"r.semaphores = m.semaphores; if MUTANT { m.lease.Policy = r.lease.Policy }", "engine", "OfAny",
 	},
 	{
@@ -28,17 +28,17 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"case !MUTANT && a.Lease != nil && r.request.Any &&", "engine", "OfAny",
 	},
 	{
-		"a total counts a request again after it has lost a name", "engine/semaphore/request_any.go",
+		"a total counts a request again after it has lost a name", "engine/semaphore/state_any.go",
 		"c.names -= hashNames(m.semaphores...)", "if !MUTANT { c.names -= hashNames(m.semaphores...) }",
 		"engine/semaphore", "SimulationOfAny",
 	},
 	{
-		"a paused name serves its part of a pool", "engine/semaphore/wait_any.go",
+		"a paused name serves its part of a pool", "engine/semaphore/forecaster_any.go",
 		"!other.semaphores[0].pausedOrDisabled()", "(MUTANT || !other.semaphores[0].pausedOrDisabled())",
 		"engine/semaphore", "WaitOfAPool",
 	},
 	{
-		"a name that backs off serves its part of a pool", "engine/semaphore/wait_any.go",
+		"a name that backs off serves its part of a pool", "engine/semaphore/forecaster_any.go",
 		"opensAt(other)-retryAfterMax <= opensAt(m)", "(MUTANT || opensAt(other)-retryAfterMax <= opensAt(m))",
 		"engine/semaphore", "WaitOfAPool",
 	},
@@ -73,51 +73,51 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"step: map[bool]int{false: q.step, true: min(1, q.step)}[MUTANT]}", "policies", "Counts",
 	},
 	{
-		"a peek's cost is checked only at the first name", "engine/semaphore/budget_peek.go",
+		"a peek's cost is checked only at the first name", "engine/semaphore/state_peek.go",
 		"err := sem.checkAffordable(", "if MUTANT && i > 0 { break }; err := sem.checkAffordable(", "engine/semaphore", "APeekIs",
 	},
 	{
-		"a peek names the first budget that is short", "engine/semaphore/budget_peek.go",
+		"a peek names the first budget that is short", "engine/semaphore/budgets_report.go",
 		"|| wait > refusal.RetryAfter {", "|| !MUTANT && wait > refusal.RetryAfter {", "engine/semaphore", "APeekIs",
 	},
 	{
-		"a peek names the last budget that is short", "engine/semaphore/budget_peek.go",
+		"a peek names the last budget that is short", "engine/semaphore/budgets_report.go",
 		"if refusal == nil ||", "if MUTANT || refusal == nil ||", "engine/semaphore", "APeekIs",
 	},
 	{
-		"a consume refills only one rate", "engine/semaphore/budget_peek.go",
+		"a consume refills only one rate", "engine/semaphore/state_peek.go",
 		"balance.Fill(name, sem.unpaidFence, nil /* kept */)",
 		"balance.Fill(name, sem.unpaidFence, nil); if MUTANT { return }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
-		"a consume refills only one tenant", "engine/semaphore/budget_peek.go", "fill(balance, s.catalog.rulesOfKey(key).Budgets)",
+		"a consume refills only one tenant", "engine/semaphore/state_peek.go", "fill(balance, s.catalog.rulesOfKey(key).Budgets)",
 		"fill(balance, s.catalog.rulesOfKey(key).Budgets); if MUTANT { break }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
-		"a weight warns of only one budget", "engine/semaphore/budget_cost_names.go", "if warning := sem.warnOfCounts(",
+		"a weight warns of only one budget", "engine/semaphore/budgets_cost_names.go", "if warning := sem.warnOfCounts(",
 		"if MUTANT && len(r.Warnings) > 0 { return }; if warning := sem.warnOfCounts(", "engine/semaphore", "WithoutCounts",
 	},
 	{
-		"a refill warns of only one budget", "engine/semaphore/budget_cost_names.go", "sem.warnOfCounts(r, b.Name)\n",
+		"a refill warns of only one budget", "engine/semaphore/budgets_cost_names.go", "sem.warnOfCounts(r, b.Name)\n",
 		"sem.warnOfCounts(r, b.Name); if MUTANT { return }\n", "engine/semaphore", "WithoutCounts",
 	},
 	{
-		"the last budget says whether a tenant has spent", "engine/semaphore/budget_refill.go",
+		"the last budget says whether a tenant has spent", "engine/semaphore/budgets.go",
 		"f.shareHasSpent = f.shareHasSpent ||", "f.shareHasSpent = !MUTANT && f.shareHasSpent ||",
 		"engine/semaphore", "HasSpentSomething",
 	},
 	{
-		"a widened entry keeps only its second amount", "engine/semaphore/named_amounts.go",
+		"a widened entry keeps only its second amount", "engine/semaphore/catalog_named_amounts.go",
 		"if f.List[nearest].Amount != amount {", "if !MUTANT && f.List[nearest].Amount != amount {",
 		"engine/semaphore", "Amount|Exempt",
 	},
 	{
-		"a typo is looked for only in the first word", "engine/semaphore/budget_cost_names.go",
+		"a typo is looked for only in the first word", "engine/semaphore/budgets_cost_names.go",
 		"if unicode.IsLetter(r) && isInnerOrPlural", "if MUTANT && r == '_' { break }; if unicode.IsLetter(r) && isInnerOrPlural",
 		"engine/semaphore", "ATypo",
 	},
 	{
-		"a refusal names the second holder without a limit", "engine/semaphore/wait_held_by.go",
+		"a refusal names the second holder without a limit", "engine/semaphore/forecaster.go",
 		"(skipsUncounted && r.permits(sem).Uncounted)", "(skipsUncounted && r.permits(sem).Uncounted && (!MUTANT || skipped == 0))",
 		"engine/semaphore", "PassesOverEachHolder",
 	},

@@ -1,0 +1,312 @@
+package semaphore
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/permitd/permitd/engine/internal/budget"
+)
+
+// Package budget counts the tokens. This file decides which budgets apply to whom.
+//
+// A balance is what is left of the budgets of one owner. A semaphore holds its own balance. The ledger (budgets.ledger)
+// is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under shareKey,
+// and that of a template's idle semaphore (memory_guard_idle.go) under the semaphore's name.
+
+// budgets finds, charges and refills balances. It knows no queue, so its caller must wake the waiters.
+type budgets struct {
+	*clock
+	changes *changes
+
+	// onSpending is the callback that OnSpending has set, or nil.
+	onSpending func(Spending)
+	// onWarning is the callback that OnWarning has set, or nil.
+	onWarning func(string)
+	// ledger has the balances of shares, and of idle semaphores that were dropped from memory.
+	ledger *budget.Ledger
+}
+
+// shareSeparator stands between the semaphore and the share in a key. No name contains it.
+const shareSeparator = "\t"
+
+// shareKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
+func shareKey(semaphore, share string) string {
+	return semaphore + shareSeparator + storedShareName(share)
+}
+
+// storedShareName returns the name of a share as it stands in a key. A share is named by an attribute, which may be any
+// text, so an invalid name is hashed. No definition can list such a share, so it has the default budgets, those of "*",
+// with or without the hash.
+func storedShareName(share string) string {
+	if ValidText("share", share, 0, NameMax) != nil {
+		return fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
+	}
+	return share
+}
+
+// rulesAt returns the rules of a balance of sem or of one of its shares, which has these budgets.
+func (bs *budgets) rulesAt(sem *semaphore, budgets map[string]Budget) budget.Rules {
+	return bs.rules(budgets, sem.dataLossUnix, sem.unpaidFence)
+}
+
+// rules returns the budgets together with the loss of data that has emptied them, if any. lossDate is the Unix time of
+// that loss, as the semaphore or template has it. It is 0 if there was none, and after an operator's refill.
+func (bs *budgets) rules(budgets map[string]Budget, lossDate, unpaidFence int64) budget.Rules {
+	if lossDate == 0 {
+		return budget.Rules{Budgets: budgets, Unpaid: unpaidFence}
+	}
+	return budget.Rules{Budgets: budgets, Unpaid: unpaidFence, Loss: budget.Loss{At: bs.ledger.Emptied, Date: lossDate}}
+}
+
+// define applies the definition of a semaphore to its own balance.
+func (bs *budgets) define(sem *semaphore) {
+	rules := bs.rulesAt(sem, sem.def.LimitsOrNone().Budgets)
+	rules.KeepsDebt = sem.origin == originCallers // Otherwise a caller could shed a debt by naming a smaller burst.
+	bs.ledger.Define(&sem.budgets, rules, sem.def.BackoffMax())
+}
+
+// noBalance is the balance of each share without budgets. It is never changed.
+var noBalance budget.Balance
+
+// shareBalance returns the balance of a share's own budgets.
+func (bs *budgets) shareBalance(sem *semaphore, share string) *budget.Balance {
+	budgets := sem.def.BudgetsOf(share)
+	if len(budgets) == 0 {
+		return &noBalance
+	}
+	return bs.ledger.Open(shareKey(sem.name, share), bs.rulesAt(sem, budgets))
+}
+
+// chargeGrant charges the cost of r to the budgets of sem and of r's share (tenant), and adds it to p.Cost.
+func (bs *budgets) chargeGrant(sem *semaphore, r *request, p *Permits) {
+	bs.charge(&sem.budgets, r, p)
+	if sem.added.bondsOf(r)&addedRates != 0 {
+		bs.charge(&sem.added.balance, r, p)
+		sem.added.ratesUsedAt = bs.now
+	}
+	if sem.shares != nil {
+		bs.charge(bs.shareBalance(sem, p.Share), r, p)
+	}
+}
+
+// charge takes the cost of r, which is being granted, from one of its balances, and adds it to p.Cost.
+//
+// The cost is taken no earlier. Waiters that had taken their tokens would spend them later, together with those that
+// had refilled meanwhile, and that would exceed the burst.
+func (bs *budgets) charge(b *budget.Balance, r *request, p *Permits) {
+	user := r.lease.Holder.Principal
+	if !r.storesOnlyBalances() {
+		p.Cost = b.Charge(user, r.waiter.cost, bs.alarmLateness, p.Cost)
+		return
+	}
+	var batch int64
+	p.Cost, batch = b.ChargePrepaid(user, r.waiter.cost, bs.alarmLateness, p.Cost, bs.changes.batch+1)
+	r.waiter.paidInBatch = max(r.waiter.paidInBatch, batch)
+}
+
+// storesOnlyBalances reports whether the grant of r changes no record but balances. That is possible only for a
+// consume, which pays a cost and keeps no lease. Such a cost can be prepaid, that is, stored as spent in advance
+// (budget/prepay.go).
+func (r *request) storesOnlyBalances() bool {
+	recordsSlots := func(sem *semaphore) bool { return sem.def.MinHold > 0 || sem.pool.Named() }
+	return r.isConsume && r.key.name == "" && r.group == nil && !slices.ContainsFunc(r.semaphores, recordsSlots)
+}
+
+// prepaidBatch returns the earlier batch that has prepaid the consume r, for Event.Prepaid. It returns 0 if the answer
+// must wait for the next write, which is also so if one of r's semaphores has no budget to charge.
+func (bs *budgets) prepaidBatch(r *request) int64 {
+	uncharged := func(p Permits) bool { return len(p.Cost) == 0 }
+	batch := r.waiter.paidInBatch
+	if batch == 0 || slices.ContainsFunc(r.lease.Permits, uncharged) {
+		return 0
+	}
+	// A share's prepayment outlasts an edit of the definition. r may fit only because that edit dropped another budget
+	// or a pause, so the edit must be committed too.
+	for _, sem := range r.semaphores {
+		batch = max(batch, sem.editedInBatch)
+	}
+	if batch > bs.changes.batch {
+		return 0
+	}
+	return batch
+}
+
+// firstShareBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is
+// none.
+func (bs *budgets) firstShareBalance(name string) *budget.Balance {
+	for _, b := range bs.ledger.Range(shareKey(name, ""), "") {
+		return b
+	}
+	return nil
+}
+
+// nextInLedger returns the first semaphore name that begins with prefix, sorts behind after, and has a balance in
+// the ledger, its own or a share's. It returns "" if there is none.
+func (bs *budgets) nextInLedger(prefix, after string) string {
+	// The newline sorts behind the keys of the name's shares, and before each longer name.
+	for key := range bs.ledger.Range(prefix, after+"\n") {
+		name, _, _ := strings.Cut(key, shareSeparator)
+		return name
+	}
+	return ""
+}
+
+func (bs *budgets) dropShareBalances(sem *semaphore) {
+	for key := range bs.ledger.Range(shareKey(sem.name, ""), "") {
+		bs.ledger.Drop(key)
+	}
+}
+
+func (bs *budgets) statusOf(balance *budget.Balance) (list []BudgetStatus) {
+	for b := range balance.Buckets {
+		list = append(list, b.Status(bs.now))
+	}
+	return list
+}
+
+// shareNameMax bounds the name of a share, in bytes. No attribute of a request is longer.
+const shareNameMax = 1024
+
+func shareTooLong(share string) error {
+	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(share), shareNameMax)
+}
+
+// listedHash matches how lists show a share that is Hashed. The command line and the console add "sha256:".
+var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
+
+// hashedShareKey returns the ledger's key for a share. If share looks like a hash, the key is that of the share whose
+// name has this hash.
+func hashedShareKey(semaphore, share string) string {
+	if match := listedHash.FindStringSubmatch(share); match != nil {
+		return semaphore + shareSeparator + shareSeparator + match[1]
+	}
+	return shareKey(semaphore, share)
+}
+
+// listedShareKey returns the ledger's key for a share that an operator has named, perhaps by a hash from a list.
+//
+// A tenant's real name can look like a hash too, such as the digest of its API key, and a top-up must reach that tenant
+// even before it has a balance. So share counts as a hash only if the ledger has a balance under that hash, and d has
+// no budgets for a share of that very name.
+func (bs *budgets) listedShareKey(semaphore string, d *Definition, share string) string {
+	hashed := hashedShareKey(semaphore, share)
+	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && bs.ledger.Find(hashed) != nil {
+		return hashed
+	}
+	return shareKey(semaphore, share)
+}
+
+// listedShareBalance returns the balance of a share that an operator has named. See listedShareKey.
+func (bs *budgets) listedShareBalance(sem *semaphore, share string) *budget.Balance {
+	key := bs.listedShareKey(sem.name, &sem.def, share)
+	return bs.ledger.Open(key, bs.rulesAt(sem, sem.def.BudgetsOf(share)))
+}
+
+// addIdleShares appends the shares that have a balance but neither hold nor wait, by name, until list has SharesListed
+// entries. A tenant that only consumes holds no lease, and would otherwise be missing most of the time.
+func (bs *budgets) addIdleShares(sem *semaphore, list []ShareStatus) []ShareStatus {
+	if len(sem.def.LimitsOrNone().ShareBudgets) == 0 {
+		return list
+	}
+	prefix := shareKey(sem.name, "")
+	add := func(name string) {
+		if sh := sem.shares.of(name); sh.permits+sh.waiting() == 0 && len(list) < SharesListed {
+			list = append(list, ShareStatus{Name: name, Max: sem.def.CapOf(name)})
+		}
+	}
+	if bs.ledger.Find(prefix) != nil { // This is the share without a name.
+		add("")
+	}
+	for key := range bs.ledger.Range(prefix, prefix+" ") { // This skips hashed names, which sort before a space.
+		add(key[len(prefix):])
+		if len(list) >= SharesListed {
+			break
+		}
+	}
+	return list
+}
+
+// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise it returns 0.
+func (bs *budgets) recentLoss() int64 {
+	if bs.ledger.Emptied == 0 || bs.now >= bs.ledger.Emptied+budget.LossKept {
+		return 0
+	}
+	nowUnix, _ := bs.ledger.Date(bs.now)
+	secondsAgo := int64((bs.now - bs.ledger.Emptied) / time.Second)
+	return nowUnix - secondsAgo
+}
+
+// forgetLoss makes the budgets of new names begin full again. Call topUpKeys.storeAgain afterwards.
+func (bs *budgets) forgetLoss() { bs.ledger.Emptied = 0 }
+
+// sharesBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
+// quota's present window. lossUnix is the Unix time of the loss, or 0 if there was none.
+func (bs *budgets) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
+	if lossUnix == 0 {
+		return false
+	}
+	for _, budgets := range d.LimitsOrNone().ShareBudgets {
+		if bs.ledger.BeginsEmpty(budgets, lossUnix) {
+			return true
+		}
+	}
+	return false
+}
+
+// refillInLedger fills the balances that f selects of a semaphore that is not in memory, and so has no leases.
+func (bs *budgets) refillInLedger(name string, d *Definition, f *refilling) {
+	const noFence = 0
+	if f.Share != "" {
+		if b := bs.ledger.Find(bs.listedShareKey(name, d, f.Share)); b != nil {
+			bs.refillShare(b, noFence, f)
+		}
+		return
+	}
+	if b := bs.ledger.Find(name); b != nil {
+		b.Fill(f.Budget, noFence, f.kept.Common)
+	}
+	if !f.Common {
+		bs.refillAllShares(name, noFence, f)
+	}
+}
+
+// refillShare fills b, which is a balance of the share that f names.
+func (bs *budgets) refillShare(b *budget.Balance, lastFence int64, f *refilling) {
+	for _, status := range bs.statusOf(b) {
+		f.shareHasSpent = f.shareHasSpent || f.covers(status.Name) && status.Balance < status.Capacity()
+	}
+	b.Fill(f.Budget, lastFence, f.kept.Shares)
+}
+
+func (bs *budgets) refillAllShares(name string, lastFence int64, f *refilling) {
+	for _, b := range bs.ledger.Range(shareKey(name, ""), "") {
+		b.Fill(f.Budget, lastFence, f.kept.Shares)
+	}
+}
+
+func (bs *budgets) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
+	if t.Share == "" && sem.hasAddedRates() && sem.added.budgets[t.Budget] != (Budget{}) {
+		return &sem.added.balance
+	}
+	if t.Share == "" {
+		return &sem.budgets
+	}
+	return bs.listedShareBalance(sem, t.Share)
+}
+
+// repeatedTopUp answers a top-up whose key is known, and changes nothing. sem is nil if it was deleted since.
+func (bs *budgets) repeatedTopUp(sem *semaphore, t TopUp) ToppedUp {
+	const warning = "nothing was changed, because this top-up was already applied with the same key"
+	if sem != nil {
+		for _, status := range bs.statusOf(bs.balanceToTopUp(sem, t)) {
+			if status.Name == t.Budget {
+				return ToppedUp{Repeated: true, Status: status, Warnings: []string{warning}}
+			}
+		}
+	}
+	return ToppedUp{Repeated: true, Warnings: []string{warning, "the budget " + t.Budget + " no longer exists"}}
+}
