@@ -93,10 +93,10 @@
 // fails if the Go client's Acquire sends the field to an older server.
 //
 //  1. In api/acquire.go, add the field to AcquireRequest and BuildAcquire. Then run "make openapi".
-//  2. In engine/semaphore, add it to Acquire, check it in request_validate.go, and count it in memory_limit.go.
-//  3. Decide whether a retry must have the same value (retry_fingerprint.go there) or replaces it (retry_answers.go).
+//  2. In engine/semaphore, add it to Acquire, check it in request_validate.go, and count it in Acquire.Footprint.
+//  3. Decide whether a retry must have the same value (request_fingerprint.go there) or replaces it (state_retry.go).
 //     Fingerprints are stored, so hash the field only if it is set.
-//  4. If a lease keeps it, add it to Lease and newLease, write it in store_write.go and read it in store_load.go.
+//  4. If a lease keeps it, add it to Lease and newLease, and write and read it in records_lease.go.
 //     Package storage in engine/internal says what a rolling upgrade demands of it.
 //  5. Announce it as a feature, and add it to the four clients and to command/internal/cli/request_flags.go.
 //

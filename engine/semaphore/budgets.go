@@ -17,7 +17,10 @@ import (
 // is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under shareKey,
 // and that of a template's idle semaphore (memory_guard_idle.go) under the semaphore's name.
 
-// budgets finds, charges and refills balances. It knows no queue, so its caller must wake the waiters.
+// budgets owns the ledger, and the callbacks for spending and warnings. It finds, charges and refills balances.
+//
+// A cost is charged only at the grant, and corrected afterwards. budgets knows no queue, so whoever raises a balance
+// must wake the waiters.
 type budgets struct {
 	*clock
 	changes *changes

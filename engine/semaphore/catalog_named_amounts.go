@@ -98,8 +98,8 @@ func (cat *catalog) acceptsAmount(sem *semaphore, amount string) bool {
 		return true
 	}
 	templateAccepts := func(t *Template) bool { return Matches(t.Pattern, sem.name) && accepts(&t.Definition, amount) }
-	return cat.budgets.recentLoss() != 0 || cat.now < cat.formerAmounts.AnyUntil || cat.formerAmounts.has(sem.name, amount) ||
-		slices.ContainsFunc(cat.templates.list, templateAccepts)
+	return cat.budgets.recentLoss() != 0 || cat.now < cat.formerAmounts.AnyUntil ||
+		cat.formerAmounts.has(sem.name, amount) || slices.ContainsFunc(cat.templates.list, templateAccepts)
 }
 
 // acceptsAnyAmount reports whether d overrides the rate of a request, or has a policy that may read any amount.

@@ -8,7 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// clock has the time, and what is to be done later. All parts of State share one.
+// clock owns the time, the sequence and the alarms. State and all its parts embed the same clock.
+//
+// Invariant: the time never goes back, and an alarm is in alarms exactly while it is set.
 type clock struct {
 	// now is the latest time that a call has passed in.
 	now time.Duration

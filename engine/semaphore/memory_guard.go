@@ -19,7 +19,10 @@ import (
 // template's idle semaphores (memory_guard_idle.go), outlive all requests. So they have their own Allowance within the
 // limit.
 
-// memoryGuard counts memory, and decides what gets in and which idle semaphore leaves. It ends no request.
+// memoryGuard owns the allowances of memory and of semaphores, and the lists of idle semaphores. It decides what gets
+// in, and which idle semaphore leaves to make room.
+//
+// Invariant: it makes room only by dropping semaphores that nobody holds or waits for, and so ends no request.
 type memoryGuard struct {
 	*clock
 	changes *changes

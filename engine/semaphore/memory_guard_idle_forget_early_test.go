@@ -218,7 +218,8 @@ func TestAUserOfTheReserveLosesNoNameAndCostsTheOthersNone(t *testing.T) {
 	w.useLocks("bob", "of bob")
 	w.useLocks("anna", "new")
 
-	if anna, bob := w.state.memory.created.UsedBy("anna"), w.state.memory.created.UsedBy("bob"); anna != 16 || bob != 1 {
+	anna, bob := w.state.memory.created.UsedBy("anna"), w.state.memory.created.UsedBy("bob")
+	if anna != 16 || bob != 1 {
 		t.Errorf("got %d names of anna and %d of bob, want 16 and 1", anna, bob)
 	}
 }

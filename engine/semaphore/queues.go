@@ -6,7 +6,12 @@ import (
 	"time"
 )
 
-// queues keeps candidates, reservations and turns up to date, and lists where State should serve. It grants nothing.
+// queues owns the subqueues, the bundles and the list of pending semaphores. It keeps candidates, reservations and the
+// turns of shares up to date, and says what keeps a request from its grant (findBlocker). It grants nothing: it marks a
+// semaphore as pending, and State.serve grants there.
+//
+// Invariant: a subqueue or a bundle is in its map only while it has waiters. A semaphore is in pending at most once.
+// Nothing is recomputed by itself, so state_serve.go has a table of the calls that each change needs.
 type queues struct {
 	*clock
 	changes *changes

@@ -9,7 +9,11 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
-// requestIndex finds the request that a message means, also after that request has ended.
+// requestIndex owns the maps that lead from IDs, keys, calls and groups to requests, and what is kept of ended
+// requests. It finds the request that a message means, also after that request has ended. It answers no message.
+//
+// Invariant: a request is part of the state from register until unregister, and has a record at most for that long.
+// ended is in the order of request.endedAt.
 type requestIndex struct {
 	*clock
 

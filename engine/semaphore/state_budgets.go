@@ -97,7 +97,8 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 		return nil, err
 	}
 	prefix := prefixOf(pattern)
-	for name := s.catalog.nextName(prefix, after); name != "" && len(list) < count; name = s.catalog.nextName(prefix, name) {
+	name := s.catalog.nextName(prefix, after)
+	for ; name != "" && len(list) < count; name = s.catalog.nextName(prefix, name) {
 		entry := ShareBalance{Semaphore: name, Cursor: name}
 		if t := s.catalog.templates.match(name); t != nil && t.Pattern == pattern {
 			entry.Budgets = s.budgets.statusOf(s.commonBalance(name))

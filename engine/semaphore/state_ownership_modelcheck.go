@@ -26,7 +26,8 @@ func (s *State) AppendOwnership(b []byte, by Holder, names []string) []byte {
 		}
 	}
 	for _, name := range names {
-		idHasEnded, keyHasEnded := s.requests.findEnded(name) != nil, s.requests.findEnded(by.qualifiedUser(), name) != nil
+		idHasEnded := s.requests.findEnded(name) != nil
+		keyHasEnded := s.requests.findEnded(by.qualifiedUser(), name) != nil
 		b = fmt.Appendln(b, s.requests.firstValidAttempt(by.qualifiedUser(), name), idHasEnded, keyHasEnded)
 	}
 	for _, sem := range s.catalog.semaphores.Values() {

@@ -166,7 +166,8 @@ func (s *State) describeWaiterInDetail(sem *semaphore, r *request) WaiterDetail 
 		StandsAside: r.waiter.standsAside,
 		Unlimited:   sem.hasAddedLimit() && !sem.isLimitedFor(r),
 
-		AwaitsRefunds: sem.firstCandidate() == r && s.queues.forecastRecall(sem, r) > 0 && !s.queues.shouldStepAside(sem, r),
+		AwaitsRefunds: sem.firstCandidate() == r && s.queues.forecastRecall(sem, r) > 0 &&
+			!s.queues.shouldStepAside(sem, r),
 	}
 	w.BlockedAt = sem.name
 	if first := sem.predecessor(r); first != nil {

@@ -103,7 +103,7 @@ func (s *State) PutTemplate(
 
 	t := &Template{Pattern: pattern, Rev: old.Rev + 1, ChangedAt: at, ChangedBy: by, Definition: d, Lost: old.Lost}
 	if old.Rev == 0 {
-		t.Rev = s.catalog.firstRev(pattern) // This is above the last revision of any deleted template with this pattern.
+		t.Rev = s.catalog.firstRev(pattern) // This is above the revision of any deleted template with this pattern.
 		t.Lost = s.budgets.recentLoss()
 	} else {
 		// Remember the amounts that the old definition accepted from requests, and that the new one does not.

@@ -26,7 +26,9 @@ const (
 	TopUpKeysMax = 20_000
 )
 
-// topUpKeys has the keys of recent top-ups.
+// topUpKeys owns the idempotency keys of recent top-ups.
+//
+// Invariant: known and list have the same keys, and each key has a stored record.
 type topUpKeys struct {
 	*clock
 	changes *changes
