@@ -5,11 +5,14 @@ import {conflict, read, save, saveOnce, seenIn} from "./conflicts.js"
 import {Configuration, short} from "./decisions.js"
 import {ask, askAfter} from "./dialog.js"
 import {api, at, unshownWarnings, useTopic} from "./live.js"
-import {bindingOf, idOf, isList, isRepeated, patchOfStep, policyNames, replacedAt, stepFor, stepsOf} from "./steps.js"
-import {capitalized, exact, html, Icon, Name, Pairs} from "./ui.js"
+import {deletedByActivating} from "./retention.js"
+import {
+  bindingOf, comparedPlace, idOf, isList, isRepeated, patchOfStep, policyNames, replacedAt, stepFor, stepsOf,
+} from "./steps.js"
+import {capitalized, exact, html, Icon, Name, Pairs, warning} from "./ui.js"
 
 /** @typedef {{semaphore: string, template?: boolean, shadow?: boolean, version?: string, step?: number}} User an item of used_by */
-/** @typedef {{sha256: string, at: string, by?: string}} Version */
+/** @typedef {{sha256: string, at: string, by?: string, size: number}} Version */
 /** @typedef {Record<string, number>} Tally */
 /**
  * @typedef {{sha256: string, semaphores: string[], used_by?: User[], shadow?: boolean, calls: Tally, refused?: number,
@@ -55,27 +58,35 @@ const list = users => users.map(user => (user.shadow ? "the shadow of " : "") + 
 export const versionText = version => version ? `pinned to ${short(version)}` : "follows the active version"
 
 /**
- * options has texts by value. With a prompt, nothing is preselected, and the person must choose.
+ * options has texts by value. With a prompt and no value, nothing is preselected, and the person must choose.
  * @param {{name: string, label: string, value?: string, prompt?: string, options: Record<string, string>}} props
  */
 export const Choice = ({name, label, value, prompt, options}) => html`<label class="field"><span>${label}</span>
-  <select name=${name} required=${Boolean(prompt)}>${prompt && html`<option value="">${prompt}</option>`}
+  <select name=${name} required=${Boolean(prompt)}>
+  ${prompt && html`<option value="" disabled defaultSelected=${!options[value ?? ""]}>${prompt}</option>`}
   ${Object.entries(options).map(([option, text]) => html`<option value=${option} defaultSelected=${option === value}>${text}</option>`)}</select></label>`
 
 /**
  * Asks where the policy name goes, unless it is bound exactly once. It preselects no choice that removes something.
- * @param {{name: string, bound?: Binding, value?: string, onChoice: (place: string) => void}} props
+ * For a shadow, compared is the place at which it was compared. The other places are marked, and none is the default.
+ * @param {{name: string, bound?: Binding, value?: string, compared?: string, onChoice: (place: string) => void}} props
  */
-export function Place({name, bound, value, onChoice}) {
+export function Place({name, bound, value, compared, onChoice}) {
   const own = stepsOf(bound).flatMap((step, i) => step.name === name ? [[i + 1, `Replace step ${i + 1}`]] : [])
   if (!bound || own.length === 1) return null
   const names = policyNames(bound)
   const additions = {last: `Add this one after ${names}`, first: `Add this one before ${names}`}
   const choice = own.length ? {label: `The list is ${names}`, prompt: "Choose a step", options: Object.fromEntries(own)}
     : isList(bound) ? {label: "Its place in the list", options: additions}
-    : {label: "It has a policy already", options: {...additions, "": `Replace ${names}`}}
+    : {label: "It has a policy already", prompt: compared && "Choose a place",
+      options: {...additions, replace: `Replace ${names}`}}
+  const isUncompared = (/** @type {string | undefined} */ place) => compared && place && place !== compared
+  const options = Object.fromEntries(Object.entries(choice.options)
+    .map(([place, text]) => [place, isUncompared(place) ? `${text} (not compared)` : text]))
   return html`<div onChange=${(/** @type {any} */ event) => onChoice(event.target.value)}>
-    <${Choice} name="step" value=${value} ...${choice} /></div>`
+    <${Choice} name="step" value=${value} ...${choice} options=${options} /></div>
+    <div aria-live="polite">${isUncompared(value) &&
+      warning("The shadow was not compared at this place, so its results may not apply.")}</div>`
 }
 
 /**
@@ -136,6 +147,21 @@ export const decidesAlike = (policy, present, next) => present?.name === policy.
 export const NoChange = ({children}) => html`<p class="warned"><${Icon} of="warn" />
   <span><b>This changes no decision.</b> ${children}</span></p>`
 
+/**
+ * Warns before an activation that the version was rolled back, and names the stored versions that it deletes.
+ * @param {{policy: Policy, version: Version}} props
+ */
+function ActivationWarnings({policy, version}) {
+  const {policies = new Map()} = useTopic("policies")
+  const deleted = deletedByActivating(policy, version, [...policies.values()]).map(v => short(v.sha256))
+  return [
+    policy.rolled_back?.includes(version.sha256) &&
+      warning(`${short(version.sha256)} was rolled back earlier, so it may be faulty.`),
+    deleted.length > 0 &&
+      warning(`The activation deletes the stored version${deleted.length > 1 ? "s" : ""} ${deleted.join(", ")}.`),
+  ]
+}
+
 /** @type {(policy: Policy, sha256: string) => Promise<any>} */
 const activate = (policy, sha256) => saveOnce(seenIn("policies", policy), "PUT", {sha256})
 
@@ -172,7 +198,8 @@ export function askToActivate(policy, version) {
       ${followers(policy).some(user => !user.shadow)
         ? html`<p>Bindings that follow the active version use it for new requests at once.</p>`
         : html`<${NoChange}>${remedy}<//>`}
-      <${Pairs} of=${{"Switch to it": list(followers(policy)), "Stay pinned": list(pinned)}} />`,
+      <${Pairs} of=${{"Switch to it": list(followers(policy)), "Stay pinned": list(pinned)}} />
+      <${ActivationWarnings} policy=${policy} version=${version} />`,
     run: (_, present) => activate(present, sha256).catch(async error => {
       if (error.kind === "invalid_module") await checkConfigurations(policy, sha256, followers(policy))
       throw error
@@ -214,11 +241,15 @@ function EarlierConfiguration({policy, user, isAmbiguous}) {
   const previous = last?.previous_policy
   // An event that release 0.11 stored has the earlier configuration only in its reason.
   const earlier = previous
-    ? previous.name === policy.name && (previous.config ? JSON.stringify(previous.config) : "none")
-    : !last?.reason.includes("policy.name ") && last?.reason.match(/policy\.config (.+?) → /)?.[1]
+    ? previous.name === policy.name && (previous.config ?? "")
+    : !last?.reason.includes("policy.name ") && unquote(last?.reason.match(/policy\.config (.+?) → /)?.[1])
   return html`<p class="hint">If the configuration changed with the version, put the earlier one back.
-    ${earlier && html` Before its last change, it was <code>${earlier}</code>.`}</p>`
+      ${earlier === "" ? " Before its last change, it was empty." : earlier && " Before its last change, it was:"}</p>
+    ${earlier && html`<p class="mono output pasteable">${earlier}</p>`}`
 }
+
+/** @type {(value?: string) => string | undefined} reads a value in an event's reason, unless JSON lacks one of its escapes */
+const unquote = value => value === "none" ? "" : /^"([^"\\]|\\["\\nrtu])*"$/.test(value ?? "") ? JSON.parse(value ?? "") : value
 
 /** @typedef {{version: Version, resume: () => Promise<void>}} ForAll a rollback for all that waits for one binding */
 
@@ -247,15 +278,22 @@ export const askToRollBack = askAfter(async (policy, user, forAll) => {
   const outcome = activates ? `The version becomes the active one, and ${title(user)} follows it.`
     : forAll ? `${title(user)} is pinned to the version at once. The rollback for all goes on afterwards.`
     : `Only ${title(user)} changes, and is pinned to the version.`
-  return guarded(policy, {
-    title: `Roll back ${policy.name} on ${titleWithStep(user)}?`, verb: "Roll back the binding",
-    body: () => html`<p>${outcome}${" "}
+  const Body = () => {
+    const [chosen, setChosen] = useState(preselected)
+    const activated = activates && versions.find(v => v.sha256 === chosen)
+    return html`<p>${outcome}${" "}
         ${offersAll && html`<button type="button" class="link" onClick=${goToAll}>Roll back for all…</button>`}</p>
-      <fieldset><legend>Version</legend>${versions.map(v => html`<${Radio}
+      <fieldset onChange=${(/** @type {any} */ event) => setChosen(event.target.value)}>
+        <legend>Version</legend>${versions.map(v => html`<${Radio}
         name="version" value=${v.sha256} label=${label(v)} hint=${describeUpload(v)} chosen=${v.sha256 === preselected} />`)}
       </fieldset>
+      <div aria-live="polite">${activated && html`<${ActivationWarnings} policy=${policy} version=${activated} />`}</div>
       <${Configuration} value=${stepFor(owner.definition.policy, policy.name, user.step)?.config} />
-      <${EarlierConfiguration} policy=${policy} user=${user} isAmbiguous=${isRepeated(owner.definition.policy, policy.name)} />`,
+      <${EarlierConfiguration} policy=${policy} user=${user} isAmbiguous=${isRepeated(owner.definition.policy, policy.name)} />`
+  }
+  return guarded(policy, {
+    title: `Roll back ${policy.name} on ${titleWithStep(user)}?`, verb: "Roll back the binding",
+    body: Body,
     run: async ({version, config}, present) => {
       const saved = await saveStep(owner, user, {name: policy.name, version, config}).catch(error => {
         if (error.field !== "config") throw error
@@ -338,13 +376,13 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
     version,
     resume: () => askToRollBackAll(name, version, user.version ? wentAhead : [...wentAhead, user]),
   })
-  const warning = html`<p class="warned"><${Icon} of="warn" />
+  const refusals = html`<p class="warned"><${Icon} of="warn" />
       <span><b>${to} refuses the configuration of these bindings.</b> Roll back each of them first.</span></p>
     <ul class="refusals">${refused.map(user => html`<li key=${idOf(user)}><${Name} of=${titleWithStep(user)} />
       <button type="button" class="small" onClick=${() => rollBackAlone(user)}>Roll back…</button></li>`)}</ul>`
   const dialogTitle = `Roll back ${name} to ${to} for all?`
   if (refused.some(user => !user.version)) { // The server would refuse the activation.
-    return {title: dialogTitle, body: warning}
+    return {title: dialogTitle, body: refusals}
   }
   return guarded(policy, {
     title: dialogTitle, verb: "Roll back for all",
@@ -358,7 +396,8 @@ export const askToRollBackAll = askAfter(async (name, version, wentAhead = []) =
         <span>Also move the pins of ${list(pins)}</span>
         <small>Otherwise ${from} goes on deciding there.
           ${" "}Pinned bindings also miss the next activation, until you unpin them with “Settings…”.</small></label>`}
-      ${refused.length > 0 && warning}`,
+      <${ActivationWarnings} policy=${policy} version=${version} />
+      ${refused.length > 0 && refusals}`,
     run: async (form, present) => {
       await activate(present, version.sha256).catch(error => {
         if (error.status !== 403) throw error
@@ -403,11 +442,13 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
     const version = staysPinned || sha256 !== policy.versions[0].sha256 ? sha256 : ""
     return {replaced, user, version, activates: Boolean(version) && !staysPinned}
   }
+  const compared = comparedPlace(bound, name)
   const Body = () => {
-    const [place, setPlace] = useState(/** @type {string | undefined} */ (undefined))
+    // The other policy may be a guard, such as builtin:hours, which one click must not remove.
+    const [place, setPlace] = useState(compared === "replace" ? undefined : compared)
     const {replaced, user, version, activates} = planFor(place)
     return html`<p>The shadow becomes a policy that decides. Leases keep the weight they have.</p>
-      <${Place} name=${name} bound=${bound} onChoice=${setPlace} />
+      <${Place} name=${name} bound=${bound} value=${place} compared=${compared} onChoice=${setPlace} />
       <${Pairs} of=${{
         Version: !activates && versionText(version),
         Configuration: config && html`<span class="mono output">${config}</span>`,
@@ -416,7 +457,8 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
         Isolation: isolations[isolation] ?? isolations[""],
       }} />
       <${Replaces} of=${replaced} owner=${{...owner, ...comparison}} role="policy" next=${shadow} />
-      ${activates && html`<${Reach} policy=${policy} user=${user} />`}
+      ${activates && html`<${Reach} policy=${policy} user=${user} />
+        <${ActivationWarnings} policy=${policy} version=${versionOf(policy, sha256)} />`}
       ${decidesAlike(policy, replaced, shadow) && html`<${NoChange}>
         The same version already decides here, with the same settings. Shadow another version or configuration first.<//>`}`
   }

@@ -31,13 +31,23 @@ export function stepFor(binding, name, number) {
 
 /**
  * Returns the binding that a new binding of the policy name replaces, if any. place is what a person has chosen:
- * "first", "last", "" to replace a single other policy, or the number of a step that has the same policy.
+ * "first", "last", "replace" for a single other policy, or the number of a step that has the same policy.
  * @type {(binding: Binding | undefined, name: string, place?: string) => Binding | undefined}
  */
 export function replacedAt(binding, name, place) {
   if (isRepeated(binding, name)) return stepsOf(binding)[Number(place) - 1]
   const present = stepFor(binding, name)
-  return present?.name === name || place === "" ? present : undefined
+  return present?.name === name || place === "replace" ? present : undefined
+}
+
+/**
+ * Returns the place, as for replacedAt, at which the server compares a shadow of the policy name. The shadow stands in
+ * for the first step of its name, or else for a single policy, or else for a further step at the end of a list.
+ * @type {(binding: Binding | undefined, name: string) => string}
+ */
+export function comparedPlace(binding, name) {
+  const number = stepsOf(binding).findIndex(step => step.name === name) + 1
+  return number ? String(number) : isList(binding) ? "last" : "replace"
 }
 
 /**

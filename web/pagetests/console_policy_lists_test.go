@@ -32,7 +32,7 @@ func TestBindReplacesASinglePolicyOnlyIfTheOperatorChoosesThat(t *testing.T) {
 	v.chooseTarget("replaced")
 	v.awaitField("step", "last")
 	v.look("list-default")
-	v.choosePlace("")
+	v.choosePlace("replace")
 	v.waitForText("This replaces the policy builtin:weights of replaced.")
 	v.click("Bind the version")
 	v.waitForText("replaced no longer asks the policy builtin:weights")
@@ -60,7 +60,7 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 	s := serve(t)
 	versions := s.uploadVersions(2, 3)
 	s.mustRequest("PUT", "semaphores/db", `{"limit":1000,
-		"policy":[{"name":"gold","config":"first","timeout":"500ms"},`+timesTen+`],
+		"policy":[{"name":"gold","config":"first \"line\"\nsecond line","timeout":"500ms"},`+timesTen+`],
 		"shadow":{"name":"gold","config":"second","timeout":"500ms","version":"`+versions[1]+`"}}`)
 	v := openTab(t, s.url+"/#/policies/gold")
 
@@ -77,7 +77,8 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 	s.assertDecisions(map[string]string{"db": "30"})
 
 	v.clickBeside(".bindings", "step 1", "Roll back…")
-	v.waitForText(`Before its last change, it was "first".`)
+	v.waitForElementTexts("dialog .output", "first \"line\"\nsecond line")
+	v.look("earlier-configuration")
 	v.waitUntil(`document.querySelector("dialog form").config.value === "second"`)
 	v.submitDialog("Roll back the binding")
 	v.hasActive(versions[0], versions[0][:8])
@@ -93,6 +94,8 @@ func TestARolloutChangesOnlyItsStepOfAList(t *testing.T) {
 	v.runActions(chromedp.Navigate(s.url + "/#/policies/builtin:shares"))
 	v.clickBeside(".bindings", "shadow", "Enforce…")
 	v.awaitField("step", "last")
+	v.waitForElementTexts("[name=step] option",
+		"Add this one after gold, builtin:weights", "Add this one before gold, builtin:weights (not compared)")
 	v.waitUntil(`!document.querySelector(".comparison .later")`)
 	v.pictures("list-enforce")
 	v.submitDialog("Enforce the version")
