@@ -67,6 +67,9 @@ function balanceLeft({balance, burst}) {
   return html`<b title=${count(balance)}>${show(balance)}</b> of ${show(burst)} left`
 }
 
+/** @type {(detail?: string) => string} */
+const inBrackets = detail => detail ? ` (${detail})` : ""
+
 /** @type {Column[]} */
 const budgetColumns = [
   {title: "Budget", class: "name at-1", cell: b => html`<${Name} of=${b.name} />${b.short && html`<${Tag} icon="throttled">short<//>`}`},
@@ -74,13 +77,14 @@ const budgetColumns = [
   {title: "Used", cell: b => html`<${Bar} left=${b.balance / b.burst} />`},
   {
     title: "Refills", class: "at-4",
-    cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b, formatFor(b.burst))}</span>${
+    cell: b => html`<span title=${b.per && (b.zone ?? "UTC")}>${refills(b, formatFor(b.burst))}${inBrackets(b.zone)}</span>${
       b.topUp && html`<div>${toppedUp(b.topUp)}</div>`}`,
   },
 ]
 
-/** @type {(budgets: Record<string, any>) => string} such as "tokens 500/min, daily 5M each day" */
-export const describeBudgets = budgets => Object.entries(budgets).map(([name, b]) => `${name} ${refills(b)}`).join(", ")
+/** @type {(budgets: Record<string, any>) => string} such as "tokens 500/min (burst 20), daily 5M each day (Asia/Tokyo)" */
+export const describeBudgets = budgets => Object.entries(budgets)
+  .map(([name, b]) => `${name} ${refills(b)}${inBrackets(b.burst ? `burst ${count(b.burst)}` : b.zone)}`).join(", ")
 
 /** @type {(shareBudgets: Record<string, any>, command: string) => unknown} command shows the tenants that are left out */
 export function describeShareBudgets(shareBudgets, command) {

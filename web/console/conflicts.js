@@ -45,12 +45,30 @@ export async function save(seen, method, body, {below, query = ""} = {}) {
   return api(method, at(list, name, below) + query, body, headers).catch(async error => {
     if (error.kind !== "rev_mismatch") throw error
     if (!rev) throw new Error(`${name} exists already. Choose another name, or cancel and edit it.`)
-    const present = await readAgain(seen)
-    const refusal = Object.assign(conflict(seen, present), {mayContinue: true})
-    Object.assign(seen, {pause: undefined}, present)
-    throw refusal
+    throw showConflict(seen, await readAgain(seen))
   })
 }
+
+/** @type {(seen: Seen, present: Seen) => Error} updates seen, and returns a conflict that the person can confirm */
+function showConflict(seen, present) {
+  const refusal = Object.assign(conflict(seen, present), {mayContinue: true})
+  Object.assign(seen, {pause: undefined}, present)
+  return refusal
+}
+
+/**
+ * Fails as save does if a field that the person has edited has changed. Callers replace their rate and their limit
+ * without a new revision, so save would not notice. It fails only once, or a busy program could block the change.
+ * @type {(seen: Seen, present: Seen, fieldOf: (semaphore: any) => unknown) => void}
+ */
+export function checkCallersOnce(seen, present, fieldOf) {
+  if (seen.overridesCallers || fieldOf(seen) === fieldOf(present)) return
+  seen.overridesCallers = true
+  throw showConflict(seen, present)
+}
+
+/** @type {(seen: Seen) => boolean} whether requests define a semaphore, and not an operator or a template */
+export const isLeftToCallers = ({status, declared}) => Boolean(status) && !declared && !status.template
 
 /** @type {typeof save} is for a dialog that cannot show the present state, so the person must open it again */
 export const saveOnce = (seen, ...request) => save({...seen}, ...request).catch(error => {
@@ -60,7 +78,8 @@ export const saveOnce = (seen, ...request) => save({...seen}, ...request).catch(
 /** @type {(seen: Seen, present: Seen) => Error & {changes: string[]}} */
 export function conflict(seen, present) {
   const isNamed = present.changed_at !== seen.changed_at && present.changed_by && present.changed_by !== "anonymous"
-  const message = `${isNamed ? present.changed_by : "Somebody"} has changed ${seen.name} meanwhile.`
+  const isCaller = seen.list === "semaphores" && present.rev === seen.rev
+  const message = `${isCaller ? "A caller" : isNamed ? present.changed_by : "Somebody"} has changed ${seen.name} meanwhile.`
   const changes = differences(comparable(seen), comparable(present))
   return Object.assign(new Error(message), {changes: changes.length ? changes : ["The settings are the same again."]})
 }

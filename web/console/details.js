@@ -3,6 +3,7 @@ import {useState} from "preact/hooks"
 import {read, save} from "./conflicts.js"
 import {ask, askAfter, leaveDialogs} from "./dialog.js"
 import {api, at, heldSince, may, useAnswer} from "./live.js"
+import {explainEnded, revokeDialog} from "./operate.js"
 import {toSemaphore} from "./route.js"
 import {count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
 
@@ -12,6 +13,9 @@ import {count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui
  */
 export const Opens = ({holder, onClick}) => html`<button class="row plain" aria-haspopup="dialog" onClick=${onClick}>
   <${Name} of=${holder} /></button>`
+
+/** @type {(name: string) => unknown} */
+const semaphoreLink = name => html`<a href=${toSemaphore(name)} onClick=${leaveDialogs}><${Name} of=${name} /></a>`
 
 /**
  * Explanation keeps the server's explanation of a wait up to date.
@@ -25,24 +29,37 @@ function Explanation({waiter, name}) {
   if (answer.error) return html`<p class="refused" role="alert"><${Icon} of="bad" />${answer.error}</p>`
   if (!answer.items.length) return html`<p>${withCode(answer.note ?? "")}</p>`
   const isHere = (/** @type {any} */ item) => Number(item.steps[0].semaphore === name) // each name of the request has an item
+  const steps = answer.items.flatMap((/** @type {any} */ item) => item.steps)
+  const blocking = [...new Set(steps.flatMap((/** @type {any} */ step) => step.semaphore ?? []))]
   return html`<div class="why">
     ${answer.items.toSorted((/** @type {any} */ a, /** @type {any} */ b) => isHere(b) - isHere(a)).map((/** @type {any} */ found) => html`
     ${found.steps.map((/** @type {any} */ step) => html`<p key=${step.id}>${withCode(step.text)}</p>`)}
     <dl>${found.actions.map((/** @type {any} */ action) => html`<dt>${action.text}:</dt><dd><code>${action.command}</code>
       <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>`)}
     ${answer.note && html`<p>${withCode(answer.note)}</p>`}
+    ${blocking.length > 0 && html`<p>See the semaphore ${blocking.map((each, i) => [i > 0 && " or ", semaphoreLink(each)])}.</p>`}
     <p>The request's id is <span class="mono">${id}</span>.</p>
     ${may("operate") && html`<p><button type="button" class="link" onClick=${() => promote({...waiter, id}, name)}>Move this request to the front…</button></p>
       <button type="button" class="link bad" onClick=${() => removeWaiter({...waiter, id}, name)}>Remove this request from the queue…</button>`}
   </div>`
 }
 
-/** @type {(action: any, fields: object) => Promise<unknown>} */
-const revoke = (action, fields) => api("POST", at("semaphores", action.semaphore, `/leases/${action.id}/revoke`), fields)
+/** @type {(waiter: {semaphore: string, id: string}, fields: object) => Promise<unknown>} */
+const revoke = ({semaphore, id}, fields) =>
+  api("POST", at("semaphores", semaphore, `/leases/${id}/revoke`), fields).catch(explainEnded("request"))
 
-/** @type {Record<string, {verb: string, needsReason?: boolean, patch?: object, run?: typeof revoke}>} what the commands of an explanation do, by kind */
+/** @type {(action: {semaphore: string, id: string}, after?: string) => Promise<any>} No endpoint reads a single lease. */
+async function readLease(action, after = "0") {
+  const {items, next} = await api("GET", at("semaphores", action.semaphore, "/leases") + `&count=1000&after=${after}`)
+  const lease = items.find((/** @type {any} */ item) => item.id === action.id)
+  if (lease) return {...lease, told: Date.now()}
+  if (!next) throw new Error("The lease has ended already.")
+  return readLease(action, next)
+}
+
+/** @type {Record<string, {verb: string, needsReason?: boolean, patch?: object, run?: (action: any, fields: object) => unknown}>} what the commands of an explanation do, by kind */
 const actions = {
-  revoke_lease: {verb: "Revoke", needsReason: true, run: revoke},
+  revoke_lease: {verb: "Revoke"},
   revoke_waiter: {verb: "Remove", needsReason: true, run: revoke},
   resume: {verb: "Resume", patch: {paused: false}},
   refill: {verb: "Refill", run: ({semaphore, budget, share, common}) => api("POST", at("semaphores", semaphore, "/refill"), {budget, share, common})},
@@ -55,6 +72,7 @@ const actions = {
  * @type {(action: any, back: () => void) => Promise<void>}
  */
 const confirmAction = askAfter(async (action, back) => {
+  if (action.kind === "revoke_lease") return revokeDialog(await readLease(action), action.semaphore, back)
   const {verb, needsReason, patch, run} = actions[action.kind]
   const seen = patch && await read("semaphores", action.semaphore)
   return {
@@ -117,7 +135,7 @@ const removeWaiter = (waiter, name) => ask({
     If it has just been granted, its lease is revoked.</p>
     <${Field} name="reason" label="Reason" hint="The caller is told, and the events keep it." required maxlength="200" />`,
   verb: "Remove the request",
-  run: fields => api("POST", at("semaphores", name, `/leases/${waiter.id}/revoke`), fields),
+  run: fields => revoke({semaphore: name, id: waiter.id}, fields),
 })
 
 /**
@@ -125,7 +143,7 @@ const removeWaiter = (waiter, name) => ask({
  * @param {{of: any}} props
  */
 const Permits = ({of}) => html`<${Pairs} of=${{
-  Semaphore: html`<a href=${toSemaphore(of.semaphore)} onClick=${leaveDialogs}><${Name} of=${of.semaphore} /></a>`,
+  Semaphore: semaphoreLink(of.semaphore),
   Weight: !of.weight ? "0, because it was granted within another lease"
     : `${count(of.weight)}${of.weight === of.requested ? "" : `, for ${count(of.requested)} requested`}`,
   "Policy's reason": of.policy_reason,

@@ -99,7 +99,14 @@ export function limitOf(definition) {
 export const rateBesideLimit = d => isRateLimit(d) ? "" : ratesText(d)
 
 /** @type {(definition: Semaphore["definition"]) => object} */
-export const rateFacts = d => ({Rate: rateBesideLimit(d), Burst: listedRates(d).map(b => count(capacityOf(b))).join("; ")})
+export const limitFacts = d => ({
+  Limit: limitOf(d),
+  Rate: rateBesideLimit(d),
+  Burst: listedRates(d).map(b => count(capacityOf(b))).join("; "),
+})
+
+/** @type {(definition: Semaphore["definition"]) => boolean} whether it has a common budget that limitFacts may omit */
+export const hasOtherBudgets = d => Object.keys(d.budgets ?? {}).length > listedRates(d).length
 
 /** @type {(semaphore: Semaphore) => any[]} the common budgets, each with its balance */
 export const budgetsOf = ({definition: {budgets = {}}, status}) => Object.entries(budgets).map(([name, b]) => ({

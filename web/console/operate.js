@@ -1,15 +1,15 @@
 // What operators do to semaphores and leases. Each dialog says what will happen, in the words of who it happens to.
 import {useState} from "preact/hooks"
-import {save, seenIn} from "./conflicts.js"
-import {ask, unchanged} from "./dialog.js"
+import {checkCallersOnce, isLeftToCallers, readAgain, readTemplates, save, seenIn} from "./conflicts.js"
+import {ask, askAfter, unchanged} from "./dialog.js"
 import {inForce, untilBelowLimit} from "./limits.js"
 import {api, at, heldSince, now} from "./live.js"
 import {hasBudgets, isRateLimit} from "./rates.js"
-import {askToRemove, askToRemoveTemplate} from "./removal.js"
+import {askToRemove, askToRemoveTemplate, matches} from "./removal.js"
 import {go, toSemaphore} from "./route.js"
 import {Declares, editorOf, Limit, newDefinition, NewSettings, shownLimit} from "./settings.js"
 import {isListed} from "./syntax.js"
-import {count, Field, html, Name, plural, span, Until} from "./ui.js"
+import {count, Field, html, Name, plural, span, Until, warning} from "./ui.js"
 
 const path = (name, below) => at("semaphores", name, below)
 
@@ -40,22 +40,33 @@ function AfterRevoke({lease}) {
     ${" "}If you know that the holder is gone, break the lease.</p>`
 }
 
+const endedKinds = ["unknown_lease", "lease_released", "lease_expired", "lease_broken", "lease_revoked", "superseded"]
+
+/** @type {(subject: string) => (error: any) => never} replaces the server's advice, which is meant for the caller */
+export const explainEnded = subject => error => {
+  throw endedKinds.includes(error.kind) ? new Error(`The ${subject} has ended already.`) : error
+}
+
+/** @type {(lease: any, name: string) => void} */
+export const revokeLease = (lease, name) => ask(revokeDialog(lease, name))
+
 /**
- * revokeLease is the safe way to end a lease, and offers the immediate one.
+ * revokeDialog is the safe way to end a lease, and offers the immediate one.
  * @param {any} lease
  * @param {string} name of the semaphore
+ * @param {() => void} [next] is called when either way has succeeded
  */
-export const revokeLease = (lease, name) => ask({
+export const revokeDialog = (lease, name, next) => ({
   title: "Revoke this lease?",
   body: html`<p><${Holds} lease=${lease} /></p><${AfterRevoke} lease=${lease} />
     <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200" />
-    ${!lease.uncollected && html`<button type="button" class="link bad" onClick=${e => breakLease(lease, name, e.target.form.reason.value)}>
+    ${!lease.uncollected && html`<button type="button" class="link bad" onClick=${e => breakLease(lease, name, e.target.form.reason.value, next)}>
       Break it at once instead…</button>`}`,
   verb: "Revoke the lease",
-  run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}),
+  run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}).then(next, explainEnded("lease")),
 })
 
-export const breakLease = (lease, name, typedReason = "") => ask({
+export const breakLease = (lease, name, typedReason = "", next) => ask({
   title: "Break this lease?",
   body: html`<p><${Holds} lease=${lease} /></p>
     <p>The lease ends immediately.
@@ -63,21 +74,33 @@ export const breakLease = (lease, name, typedReason = "") => ask({
     <${Field} name="reason" label="Reason" hint="For the holder and the events." required maxlength="200"
       defaultValue=${typedReason} />`,
   verb: "Break the lease", danger: true,
-  run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`),
+  run: ({reason}) => api("DELETE", `${path(name, "/leases/" + lease.id)}&reason=${encodeURIComponent(reason)}`)
+    .then(next, explainEnded("lease")),
 })
 
-export function pause(semaphore) {
-  const {name, definition: {paused}, status: {waiting}} = semaphore
+/** @param {{name: string}} semaphore */
+export const pause = ({name}) => ask({
+  title: `Pause grants of ${name}?`,
+  body: html`<p>Nothing more is granted. Those who hold permits keep them.</p>
+    <${Field} name="pause_reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200" />`,
+  verb: "Pause grants",
+  run: fields => api("PATCH", path(name), {paused: true, pause_reason: fields.pause_reason || undefined}),
+})
+
+/** @type {(semaphore: any) => Promise<void>} */
+export const resume = askAfter(async semaphore => {
+  const {name, status: {waiting}} = semaphore
   const seen = seenIn("semaphores", semaphore)
-  const after = paused ? `${plural(waiting, "request waits", "requests wait")}.`
-    : "Nothing more is granted. Those who hold permits keep them."
-  const verb = paused ? "Resume grants" : "Pause grants"
-  const body = html`<p>${after}</p>
-    ${!paused && html`<${Field} name="pause_reason" label="Reason" hint="Shown to whoever asks why a request waits." maxlength="200" />`}`
-  const run = fields => paused ? save(seen, "PATCH", {paused: false})
-    : api("PATCH", path(name), {paused: true, pause_reason: fields.pause_reason || undefined})
-  ask({title: `${verb} of ${name}?`, body, verb, run})
-}
+  const freezes = (await readTemplates()).filter(template => template.definition.paused && matches(template.name, name))
+    .map(template => template.name + (template.pause?.reason ? ` (${template.pause.reason})` : ""))
+  return {
+    title: `Resume grants of ${name}?`,
+    body: html`<p>${plural(waiting, "request waits", "requests wait")}.</p>
+      ${freezes.length > 0 && warning(`This lets all callers of ${name} through the freeze of ${freezes.join(" and ")}.`)}`,
+    verb: "Resume grants",
+    run: () => save(seen, "PATCH", {paused: false}),
+  }
+})
 
 export function resize(semaphore) {
   const seen = seenIn("semaphores", semaphore)
@@ -99,6 +122,8 @@ export function resize(semaphore) {
       <p aria-live="polite">${outcome(limit)}</p><${Declares} of=${seen} />`
   }
   const run = async ({limit}) => {
+    const hasCallersLimit = isLeftToCallers(seen) || isRateLimit(seen.definition)
+    if (hasCallersLimit) checkCallersOnce(seen, await readAgain(seen), of => inForce(of).definition.limit)
     const {rev} = await save(seen, "PATCH", {limit: limit ? Number(limit) : null})
     // Removing a limit that callers have added keeps the revision too.
     return limit && rev === seen.rev && unchanged(`The limit was ${count(limit)} already.`)

@@ -4,7 +4,7 @@ import {describeBudgets, describeShareBudgets} from "./budgets.js"
 import {toDecisions} from "./decisions.js"
 import {FoundWaiters} from "./details.js"
 import {freeze, thaw} from "./freeze.js"
-import {addedLimitUse, heldBack, inForce, limitOf, lowestBudget, noneHeldBack, Observed, rateBesideLimit, RateStrip, refillOf, untilBelowLimit} from "./limits.js"
+import {addedLimitUse, hasOtherBudgets, heldBack, inForce, limitFacts, limitOf, lowestBudget, noneHeldBack, Observed, rateBesideLimit, RateStrip, refillOf, untilBelowLimit} from "./limits.js"
 import {api, cluster, may, now, quorumLost, useAnswer, useTopic, waitingSince} from "./live.js"
 import {create, createTemplate, editTemplate} from "./operate.js"
 import {grantRates, isRateLimit} from "./rates.js"
@@ -166,8 +166,8 @@ function TemplateFacts({of}) {
     ${d.observe_only && html`<p class="answer"><b>Only observing.</b> Its limits hold nobody back.</p>`}
     <${Pairs} class="facts" of=${{
       ...pauseFacts(of.pause),
-      Limit: isRateLimit(d) ? "none" : count(d.limit),
-      Budgets: describeBudgets(d.budgets ?? {}),
+      ...limitFacts(d),
+      Budgets: hasOtherBudgets(d) && describeBudgets(d.budgets),
       Tenants: d.share_budgets && describeShareBudgets(d.share_budgets, commandFor("template get", of.pattern)),
       Slots: d.slots && shorten(d.slots.join(", "), 200),
       "Disabled slots": d.disabled_slots?.join(", "),

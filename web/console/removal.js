@@ -44,9 +44,8 @@ function checkTypedName({typed}, name) {
   if (typed !== undefined && typed !== name) throw new Error(`That is not its name. It is ${name}`)
 }
 
-/** Asks before it deletes the semaphore that a form has shown. */
-export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
-  const {name} = seen
+/** @type {(name: string) => Promise<{body: unknown, breaks: boolean}>} says what deleting a semaphore would do now */
+async function describeRemoval(name) {
   const [present, templates] = await Promise.all([read("semaphores", name), readTemplates()])
   const {leases, waiting, balances} = present.status
   const hasTemplate = templates.some(template => matches(template.name, name))
@@ -67,16 +66,28 @@ export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
       ${!needsName && html`<p>${idle}</p>`}
       <p>${hasTemplate ? "The next request creates it again from its template."
         : "Requests then fail, unless they name a limit or a rate, which creates it again."}</p>`
+  const body = html`${outcome}
+    ${present.definition.paused && warning("It is paused. A pause of its own ends with it.")}
+    ${needsName && html`<${TypeName} />`}`
+  return {body, breaks}
+}
+
+/** Asks before it deletes the semaphore that a form has shown. */
+export const askToRemove = askAfter(async (/** @type {Seen} */ seen) => {
+  const {name} = seen
+  let removal = await describeRemoval(name)
   return {
     title: `Delete ${name}?`,
-    body: html`${outcome}
-      ${present.definition.paused && warning("It is paused. A pause of its own ends with it.")}
-      ${needsName && html`<${TypeName} />`}`,
+    body: () => removal.body,
     verb: "Delete the semaphore",
     danger: true,
     run: async fields => {
       checkTypedName(fields, name)
-      await saveOnce(seen, "DELETE", undefined, {query: breaks ? "&break=true" : ""})
+      await saveOnce(seen, "DELETE", undefined, {query: removal.breaks ? "&break=true" : ""}).catch(async error => {
+        if (error.kind !== "semaphore_in_use") throw error
+        removal = await describeRemoval(name)
+        throw new Error("A caller has taken a permit meanwhile. Nothing was deleted.")
+      })
       go(link(""))
     },
   }

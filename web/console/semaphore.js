@@ -5,11 +5,12 @@ import {Chart} from "./chart.js"
 import {toDecisions} from "./decisions.js"
 import {Opens, showLease, showWaiter} from "./details.js"
 import {LeaseHistory, toHistory} from "./history.js"
-import {addedLimitUse, heldBack, inForce, limitOf, lowestBudget, namedText, noneHeldBack, Observed, rateFacts, ratesText, untilBelowLimit, whyWaiting} from "./limits.js"
+import {addedLimitUse, heldBack, inForce, limitFacts, limitOf, lowestBudget, namedText, noneHeldBack, Observed, ratesText, untilBelowLimit, whyWaiting} from "./limits.js"
 import {api, endsUnless, heldSince, may, now, permitsOf, useAnswer, useTopic} from "./live.js"
-import {breakLease, edit, mayUndeclare, pause, resize, revokeLease, undeclare} from "./operate.js"
+import {breakLease, edit, mayUndeclare, pause, resize, resume, revokeLease, undeclare} from "./operate.js"
 import {formatFor, hasBudgets, isRateLimit, lately, limitMax, rateLines, rateOf, refills, timeCovered} from "./rates.js"
 import {link, route} from "./route.js"
+import {defaults} from "./settings.js"
 import {NamedSlots} from "./slots.js"
 import {isList, stepsOf} from "./steps.js"
 import {isListed} from "./syntax.js"
@@ -41,8 +42,10 @@ const policy = of => of && stepsOf(of).map(({name}, i) => html`${i > 0 && ", the
 
 /** @type {(definition: Record<string, any>) => object} the settings that the pages of a semaphore and of a template show alike */
 export const settingFacts = d => ({
+  ttl_max: d.ttl_max !== defaults.ttl_max && words(d.ttl_max),
   hold_max: d.hold_max !== "0s" && words(d.hold_max),
   min_hold: d.min_hold !== "0s" && words(d.min_hold),
+  max_waiters: String(d.max_waiters) !== defaults.max_waiters && count(d.max_waiters),
   share_by: d.share_by,
   share_max: d.share_max > 0 && plural(d.share_max, "permit"),
   [isList(d.policy) ? "Policies" : "Policy"]: policy(d.policy),
@@ -93,7 +96,7 @@ function Current() {
         <p class="answer"><${Answer} of=${s} leases=${leases} /></p>
       </div>
       ${may("operate") && html`<span class="actions">
-        <button onClick=${() => pause(stored)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
+        <button onClick=${() => d.paused ? resume(stored) : pause(stored)}>${d.paused ? "Resume grants" : "Pause grants"}</button>
         ${!d.slots && html`<button onClick=${() => resize(stored)}>Resize…</button>`}
         <button onClick=${() => edit(stored)}>Edit…</button>
         ${mayUndeclare(stored) && html`<button onClick=${() => undeclare(stored)}>Undeclare…</button>`}
@@ -102,8 +105,7 @@ function Current() {
     ${history && html`<${Denials} of=${history} policy=${d.policy} />`}
     ${s.status.unadopted && html`<${Unadopted} of=${s.status.unadopted} />`}
     <${Pairs} class="facts" of=${{
-      Limit: limitOf(d),
-      ...rateFacts(d),
+      ...limitFacts(d),
       "Defined by": definedBy(s),
       "Named by requests": namedText(s.status),
       "In use": addedLimitUse(s.status),

@@ -1,6 +1,6 @@
 // The form with the settings of a semaphore or a template, and the definition that it stands for.
 import {useState} from "preact/hooks"
-import {readAgain, rebase, save} from "./conflicts.js"
+import {checkCallersOnce, isLeftToCallers, readAgain, rebase, save} from "./conflicts.js"
 import {fieldsOf, unchanged} from "./dialog.js"
 import {hasBudgets, isRateLimit, limitMax, readableRate} from "./rates.js"
 import {integer, readBudgets, readCaps, readNames, writeBudgets, writeCaps, writeNames} from "./syntax.js"
@@ -59,8 +59,8 @@ const settingGroups = {
   ],
 }
 
-/** @type {Record<string, string>} the server's defaults, which decide only whether a group starts closed */
-const defaults = {ttl: "30s", ttl_max: "1h", hold_max: "0s", min_hold: "0s", max_waiters: "100000", share_max: "0"}
+/** @type {Record<string, string>} the server's defaults, which decide only whether a group starts closed or a page omits a setting */
+export const defaults = {ttl: "30s", ttl_max: "1h", hold_max: "0s", min_hold: "0s", max_waiters: "100000", share_max: "0"}
 
 /** @type {Record<string, {write?: (value: any) => string, read: (text: string) => unknown}>} the settings that are not plain text */
 const formats = {
@@ -166,6 +166,24 @@ function definitionOf(fields, shown) {
 /** @type {(edited: Definition, before: Definition) => Definition} lets the limit follow the slots, unless somebody has typed it */
 const withoutImpliedLimit = (edited, before) => edited.slots && edited.limit === before.limit ? {...edited, limit: undefined} : edited
 
+/** @type {(of: {definition: Definition}) => string} the only field of a semaphore's form that callers can change */
+const ratesField = ({definition}) => budgetTexts(definition).budgets
+
+/**
+ * saveEdits saves the edits on top of the rate and the limit that callers name now. If the person has edited the rates
+ * too, it asks once, and then saves those of the form.
+ * @param {import("./conflicts.js").Seen} seen
+ * @param {Definition} edited
+ */
+async function saveEdits(seen, edited) {
+  const before = seen.definition
+  const present = isLeftToCallers(seen) ? await readAgain(seen) : seen
+  const ownsRates = seen.overridesCallers || ratesField({definition: edited}) !== ratesField({definition: before})
+  if (ownsRates) checkCallersOnce(seen, present, ratesField)
+  const base = ownsRates ? {...present.definition, budgets: before.budgets} : present.definition
+  return save(seen, "PUT", withoutImpliedLimit(rebased(before, edited, base), base))
+}
+
 /**
  * editorOf returns the form of a semaphore or a template, and the function that saves it. After a conflict, the form
  * shows the colleague's definition with the person's edits, so what it shows is what it saves.
@@ -182,11 +200,7 @@ export function editorOf(seen) {
     if (shown === seen.definition && editedFields(fields, shown).length === 0) return didNothing
     const before = seen.definition
     const edited = definitionOf(fields, shown)
-    // Callers replace their rate and their limit without a new revision. So the edits go on top of those.
-    const isLeftToCallers = seen.status && !seen.declared && !seen.status.template
-    const present = isLeftToCallers ? await readAgain(seen) : seen
-    const next = withoutImpliedLimit(rebased(before, edited, present.definition), present.definition)
-    const {rev} = await save(seen, "PUT", next).catch(error => {
+    const {rev} = await saveEdits(seen, edited).catch(error => {
       if (error.changes) shown = rebased(before, edited, seen.definition)
       throw error
     })

@@ -324,3 +324,24 @@ func TestAListThatIsCutSaysSo(t *testing.T) {
 	v.waitForText("Only 100 of the 103 waiters are listed.", "And 2 more, which permitd get db shows.")
 	v.look("cut")
 }
+
+func TestATemplatesPageShowsTheSettingsAsASemaphoresPageDoes(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	const definition = `{"limit":3,"ttl_max":"2h","max_waiters":70,"share_by":"tenant",
+		"budgets":{"requests":{"rate":"5/s","burst":20},"daily":{"quota":900,"per":"day","zone":"Asia/Tokyo"}},
+		"share_budgets":{"*":{"tokens":{"rate":"500/1m","burst":80}}}}`
+	s.mustRequest("PUT", "templates/api-*", definition)
+	s.mustRequest("PUT", "semaphores/llm", definition)
+	v := openTab(t, s.url)
+
+	for _, page := range []struct{ name, address, heading string }{
+		{"template", "/?template=api-*", "Semaphores of api-*"},
+		{"semaphore", "/semaphores/llm", "Semaphores / llm"},
+	} {
+		v.visit(page.address)
+		v.waitForText(page.heading, "Limit\n3", "Rate\n5/s", "Burst\n20", "ttl_max\n2 h", "max_waiters\n70",
+			"900 each day (Asia/Tokyo)", "Each tenant: tokens 500/min (burst 80).")
+		v.look("settings-" + page.name)
+	}
+}

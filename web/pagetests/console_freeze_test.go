@@ -155,3 +155,26 @@ func TestAFreezeWithManyWaitersHidesNoOtherTrouble(t *testing.T) {
 
 	openTab(t, s.url).waitForElementTexts(".attention strong", "deploy-*", "lowered")
 }
+
+func TestResumingOneNameSaysThatItPassesAFreeze(t *testing.T) {
+	t.Parallel()
+	s := serve(t)
+	s.mustRequest("PUT", "templates/deploy-*", "limit=1")
+	s.mustRequest("PUT", "semaphores/deploy-db", "limit=1")
+	s.mustRequest("PUT", "semaphores/mail", "limit=1&paused=true")
+	s.mustRequest("POST", "templates/deploy-*/pause-all", "reason=release")
+	v := openTab(t, s.url+"/#/semaphores/mail")
+
+	v.openDialog("Resume grants")
+	v.assertDialogLacks("freeze")
+	v.submitDialog("Cancel")
+
+	v.visit("/semaphores/deploy-db")
+	v.waitForText("Semaphores / deploy-db")
+	v.openDialog("Resume grants")
+	v.waitForElementTexts("dialog .warned", "This lets all callers of deploy-db through the freeze of deploy-* (release).")
+	v.look("resume-frozen")
+	v.clickSelector("dialog .main")
+	v.waitForText("Pause grants")
+	s.assertPaused("deploy-db", false)
+}
