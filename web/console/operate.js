@@ -55,6 +55,7 @@ export const revokeLease = (lease, name) => ask(revokeDialog(lease, name))
  * @param {any} lease
  * @param {string} name of the semaphore
  * @param {() => void} [next] is called when either way has succeeded
+ * @returns {import("./dialog.js").Asked}
  */
 export const revokeDialog = (lease, name, next) => ({
   title: "Revoke this lease?",
