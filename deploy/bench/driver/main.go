@@ -8,6 +8,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -25,7 +26,7 @@ func main() {
 	connections := flag.Int("connections", 1, "clients that the callers share")
 	text := flag.String("request", `{"Limit":1}`, "a client.Request as JSON")
 	names := flag.Int("names", 1, "semaphores that each caller lists")
-	kind := flag.String("call", "pair", "pair, or what to do instead: consume, or rest for a pair over REST")
+	kind := flag.String("call", "pair", "pair, or what to do instead: consume, spent, full, or rest for a pair over REST")
 	flag.Parse()
 	var request client.Request
 	check(json.Unmarshal([]byte(*text), &request))
@@ -79,12 +80,25 @@ var calls = map[string]func(c *client.Client, name string, r client.Request){
 		_, err := c.Consume(context.Background(), name, r)
 		check(err)
 	},
+	// These two take what there is at their first call, and then get one refusal for each call.
+	"spent": func(c *client.Client, name string, r client.Request) {
+		untilRefused(func() (any, error) { return c.Consume(context.Background(), name, r) })
+	},
+	"full": func(c *client.Client, name string, r client.Request) {
+		untilRefused(func() (any, error) { return c.Acquire(context.Background(), name, r) })
+	},
 	"rest": func(c *client.Client, name string, r client.Request) {
 		grant, err := c.Grant(context.Background(), name, r)
 		check(err)
 		_, err = c.Release(context.Background(), grant.Secret, 0)
 		check(err)
 	},
+}
+
+func untilRefused(call func() (any, error)) {
+	for _, err := call(); !errors.Is(err, client.ErrNoPermit); _, err = call() {
+		check(err)
+	}
 }
 
 // repeat calls do until end, at least once, and returns how long each call took.

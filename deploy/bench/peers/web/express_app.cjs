@@ -3,12 +3,13 @@
 const express = require("express")
 
 const url = process.env.LIMITER_URL
+const isTight = "ONE_AN_HOUR" in process.env
 const userOf = req => req.headers["x-user"]
 
 async function withPermitd() {
   const {Permitd} = await import("../../../../web/static/permitd.js")
   const {Limiter} = await import("../../../../web/static/limiter.js")
-  return new Limiter(new Permitd(url), "search", {rate: "1000000/m"}).middleware(userOf)
+  return new Limiter(new Permitd(url), "search", {rate: isTight ? "1/h" : "1000000/m"}).middleware(userOf)
 }
 
 async function withExpressRateLimit() {
@@ -16,8 +17,8 @@ async function withExpressRateLimit() {
   const {RedisStore} = require("rate-limit-redis")
   const redis = await require("redis").createClient({url}).connect()
   return rateLimit({
-    windowMs: 60_000,
-    limit: 1_000_000,
+    windowMs: isTight ? 3_600_000 : 60_000,
+    limit: isTight ? 1 : 1_000_000,
     keyGenerator: userOf,
     // Like permitd, it then sends RateLimit and RateLimit-Policy.
     standardHeaders: "draft-8",

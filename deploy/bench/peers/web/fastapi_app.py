@@ -10,6 +10,7 @@ from fastapi import FastAPI, Request
 from fastapi.responses import PlainTextResponse
 
 URL = os.environ["LIMITER_URL"]
+RATE, PEER_RATE = ("1/h", "1/hour") if "ONE_AN_HOUR" in os.environ else ("1000000/m", "1000000/minute")
 app = FastAPI()
 
 
@@ -29,8 +30,9 @@ if URL.startswith("redis:"):
         headers_enabled="NO_HEADERS" not in os.environ,
     )
     app.state.limiter = limiter
-    app.get("/search")(limiter.limit("1000000/minute")(search_with_slowapi))
+    app.add_exception_handler(slowapi.errors.RateLimitExceeded, slowapi._rate_limit_exceeded_handler)
+    app.get("/search")(limiter.limit(PEER_RATE)(search_with_slowapi))
 else:
-    searches = permitd.AsyncLimiter(permitd.AsyncClient(URL), "search", rate="1000000/m")
+    searches = permitd.AsyncLimiter(permitd.AsyncClient(URL), "search", rate=RATE)
     app.add_middleware(permitd.ASGIMiddleware)
     app.get("/search")(search_with_permitd)

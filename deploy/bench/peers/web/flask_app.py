@@ -7,6 +7,7 @@ import permitd
 from flask import Flask, request
 
 URL = os.environ["LIMITER_URL"]
+RATE, PEER_RATE = ("1/h", "1/hour") if "ONE_AN_HOUR" in os.environ else ("1000000/m", "1000000/minute")
 app = Flask(__name__)
 
 
@@ -21,8 +22,8 @@ def search_with_flask_limiter() -> str:
 
 if URL.startswith("redis:"):
     limiter = flask_limiter.Limiter(lambda: request.headers["x-user"], app=app, storage_uri=URL, headers_enabled=True)
-    app.get("/search")(limiter.limit("1000000/minute")(search_with_flask_limiter))
+    app.get("/search")(limiter.limit(PEER_RATE)(search_with_flask_limiter))
 else:
-    searches = permitd.Limiter(permitd.Client(URL), "search", rate="1000000/m")
+    searches = permitd.Limiter(permitd.Client(URL), "search", rate=RATE)
     permitd.init_flask(app)
     app.get("/search")(search_with_permitd)

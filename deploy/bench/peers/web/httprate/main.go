@@ -22,7 +22,11 @@ func main() {
 	}
 	counter := httprate.WithLimitCounter(&redisCounter{redis: redis.NewClient(options)})
 	userOf := func(r *http.Request) (string, error) { return r.Header.Get("X-User"), nil }
-	http.Handle("GET /search", httprate.LimitBy(1_000_000, time.Minute, userOf, counter)(http.HandlerFunc(search)))
+	limit, window := 1_000_000, time.Minute
+	if os.Getenv("ONE_AN_HOUR") != "" {
+		limit, window = 1, time.Hour
+	}
+	http.Handle("GET /search", httprate.LimitBy(limit, window, userOf, counter)(http.HandlerFunc(search)))
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], nil))
 }
 

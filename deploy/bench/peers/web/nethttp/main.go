@@ -17,7 +17,11 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	searches, err := limiter.New(permits, "search", limiter.Options{Rate: "1000000/m"})
+	rate := "1000000/m"
+	if os.Getenv("ONE_AN_HOUR") != "" {
+		rate = "1/h"
+	}
+	searches, err := limiter.New(permits, "search", limiter.Options{Rate: rate})
 	if err != nil {
 		log.Fatal(err)
 	}

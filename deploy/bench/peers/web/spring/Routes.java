@@ -17,14 +17,15 @@ import org.springframework.http.HttpStatus;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.RestController;
-import org.springframework.web.server.ResponseStatusException;
 
 /** A Spring route with permitd's limit, or with Bucket4j if LIMITER_URL is a redis:// URL. */
 public final class Routes {
     private static final String URL = System.getenv("LIMITER_URL");
+    private static final boolean IS_TIGHT = System.getenv("ONE_AN_HOUR") != null;
 
     static void main(String[] args) {
         System.setProperty("permitd.url", URL);
+        System.setProperty("search.rate", IS_TIGHT ? "1/h" : "1000000/m");
         SpringApplication.run(URL.startsWith("redis:") ? WithBucket4j.class : WithPermitd.class, args);
     }
 
@@ -32,7 +33,7 @@ public final class Routes {
     @RestController
     static class WithPermitd {
         @GetMapping("/search")
-        @Limit(name = "search", per = "#user", rate = "1000000/m")
+        @Limit(name = "search", per = "#user", rate = "${search.rate}")
         String search(@RequestHeader("X-User") String user) {
             return "ok";
         }
@@ -41,8 +42,10 @@ public final class Routes {
     @EnableAutoConfiguration(exclude = PermitdAutoConfiguration.class)
     @RestController
     static class WithBucket4j {
+        private final long amount = IS_TIGHT ? 1 : 1_000_000;
+        private final Duration period = IS_TIGHT ? Duration.ofHours(1) : Duration.ofMinutes(1);
         private final BucketConfiguration rate = BucketConfiguration.builder()
-                .addLimit(limit -> limit.capacity(1_000_000).refillGreedy(1_000_000, Duration.ofMinutes(1)))
+                .addLimit(limit -> limit.capacity(amount).refillGreedy(amount, period))
                 .build();
         private final ProxyManager<byte[]> buckets = Bucket4jLettuce.casBasedBuilder(RedisClient.create(URL))
                 .expirationAfterWrite(
@@ -55,7 +58,8 @@ public final class Routes {
             ConsumptionProbe probe = buckets.getProxy(key, () -> rate).tryConsumeAndReturnRemaining(1);
             response.setHeader("X-RateLimit-Remaining", Long.toString(probe.getRemainingTokens()));
             if (!probe.isConsumed()) {
-                throw new ResponseStatusException(HttpStatus.TOO_MANY_REQUESTS);
+                response.setStatus(HttpStatus.TOO_MANY_REQUESTS.value());
+                return "too many requests";
             }
             return "ok";
         }
