@@ -178,7 +178,10 @@ def run_and_wait(work: Coroutine[Any, Any, None]) -> None:
 
     loop.call_soon_threadsafe(begin)
     if error := ended.get():
-        raise error
+        try:
+            raise error
+        finally:
+            del error  # The traceback refers to this frame, and only the collector would free that cycle.
 
 
 def run_and_wait_if_possible(work: Coroutine[Any, Any, None]) -> None:

@@ -34,3 +34,17 @@ def test_a_loop_keeps_only_its_open_leases(permitd_client, finish, user_of, want
         await_equal(count_leases, want)
 
     in_request(route)
+
+
+def test_a_refusal_is_freed_without_the_collector(permitd_client, request):
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    searches = permitd.Limiter(permitd_client, "search", rate="1/h")
+    searches.admit("anna")
+
+    try:
+        searches.admit("anna")
+    except permitd.Refused as refused:
+        references = [weakref.ref(refused), weakref.ref(refused.__cause__)]
+
+    await_equal(lambda: [reference() for reference in references], [None, None])
