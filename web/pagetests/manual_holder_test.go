@@ -10,7 +10,7 @@ import (
 
 // These tests take hold.py through failures of its server.
 
-const holderPage = "../../deploy/clients/PROTOCOL.md"
+const holderPage = "../docs/channel.md"
 
 // startHolder runs hold.py in the background, with the given TTL. It works until the file "finish" exists, and writes
 // its work's end and the server's messages to hold.log.
