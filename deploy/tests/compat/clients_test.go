@@ -20,8 +20,8 @@ const tools = "../../clients/.venv/bin/"
 // release's. They come in parts:
 //
 //   - "client" works with every library, and at both servers.
+//   - "limiter" does too. It has a limiter with more than a plain rate.
 //   - "newer" has the calls that the libraries for older runtimes lack.
-//   - "limiter" has a limiter with more than a plain rate, for which today's libraries need today's server.
 const programs = "testdata/programs/"
 
 // pairing is a library and a server of different releases.
@@ -46,7 +46,7 @@ func eachPairing(t *testing.T, use func(t *testing.T, p pairing, url string)) {
 		"the last release's library":     atTodaysServer(released.Last, "client", "newer", "limiter"),
 		"today's library": {
 			source: must(filepath.Abs("../../..")),
-			parts:  []string{"client", "newer"},
+			parts:  []string{"client", "newer", "limiter"},
 			server: released.Last.NeedProgram(t),
 		},
 	} {

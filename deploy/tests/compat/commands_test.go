@@ -218,6 +218,20 @@ var commandScripts = map[string][]commandStep{
 		{"consume sms --rate 5/300d --cost requests=3 --peek", "too little left", 75},
 		{"consume sms --rate 5/300d --cost requests=2 --peek", "", 0},
 	},
+	"a late limit": {
+		{"consume api --rate 100/300d", "", 0},
+		{"acquire api --limit 1 --rate 100/300d --ttl 1h", "", 0},
+		{"run api --wait 0 -- true", "in use", 75},
+	},
+	"a rate with a fraction": {
+		{"create api --rate 1.5/s", "api", 0},
+		{"get api", "1.5/1s", 0},
+	},
+	"refused pools": {
+		{"create pool --slots= --rate 5/s", "must have a name", 64},
+		{"template put key/* --rate 5/s", "key/*", 0},
+		{"run key/* db --any -- true", "*", 64},
+	},
 	"undeclare": {
 		{"get db", "defined_by", 0},
 		{"undeclare db", "", 0},

@@ -33,7 +33,7 @@ type value struct {
 	Sorted []redis.Z         `json:",omitempty"`
 }
 
-// The first release of each storage format has a fixture. So have 0.22 and 0.23, for the optional fields of format 6.
+// The first release of each storage format has a fixture. So have 0.22 to 0.24, for the optional fields of format 6.
 //
 // This test also runs in a source archive, so it may use neither git nor a released program.
 func TestStoredFixturesOpenWhole(t *testing.T) {
@@ -52,6 +52,7 @@ func TestStoredFixturesOpenWhole(t *testing.T) {
 			s.expect(423, lateLimit, "rate=100/366d&wait=0")
 		})
 	})
+	t.Run("release 0.24", func(t *testing.T) { openFixtures(t, "release0.24", 6, verifyOptionalFieldsOf024) })
 }
 
 func openFixtures(t *testing.T, name string, format int, verifyMore func(*server)) {

@@ -243,9 +243,16 @@ func populateOptionalFields(s *server, a answers) {
 	populateUndeclaredPause(s, a)
 	populateAny(s, a)
 	populateRollback(s, a)
+	populateWeightZero(s, a)
 }
 
-func verifyOptionalFields(s *server) {
+func verifyOptionalFields(s *server, a answers) {
+	verifyOptionalFieldsOf024(s)
+	verifyWeightZero(s, a)
+}
+
+// verifyOptionalFieldsOf024 checks the optional fields that the fixture of release 0.24 has too.
+func verifyOptionalFieldsOf024(s *server) {
 	verifyOptionalFieldsOf023(s)
 	verifyLateLimit(s)
 	verifyUndeclaredPause(s)
@@ -458,6 +465,24 @@ func verifyRollback(s *server) {
 	s.expect(200, "GET /v1/policies/rolled-back", "").has(s.t, "rollback_sha256=<nil>")
 }
 
+// populateWeightZero stores a limiter's two leases for one web request. The first has the only permit, and the second
+// has the weight 0. Together they have paid 800.
+func populateWeightZero(s *server, a answers) {
+	const acquire = `{"type":"acquire","semaphore":"chat/anna","limit":1,"rate":"1000/366d","ttl":"1h","per_user":true,`
+	c := s.dial()
+	a["first admission"] = c.exchange(acquire+`"ref":"1","limiter":{}}`, "granted")
+	within := fmt.Sprintf(`{"within":%q,"paid":{"requests":1}}`, a["first admission"].text("id"))
+	a["later admission"] = c.exchange(acquire+`"ref":"2","cost":{"requests":800},"limiter":`+within+"}", "granted")
+}
+
+// verifyWeightZero checks that the second lease still takes no permit, and that its settle corrects its own 799.
+func verifyWeightZero(s *server, a answers) {
+	const name = "GET " + semaphores + "chat%2Fanna"
+	s.expect(200, name, "").has(s.t, "status.leases=2", "status.in_use=1", "status.balances.requests=200")
+	s.expect(200, "POST /v1/release", "used.requests=99&lease="+a["later admission"].text("lease"))
+	s.expect(200, name, "").has(s.t, "status.leases=1", "status.in_use=1", "status.balances.requests=900")
+}
+
 // verify checks that a server has all that populate stored in a format, and that the holders can go on.
 func verify(s *server, format int, a answers) {
 	if format >= 3 {
@@ -565,7 +590,7 @@ func openAfterKill(t *testing.T, r released.Release) {
 		}
 		verify(s, r.Format, a)
 		if r == released.Last {
-			verifyOptionalFields(s)
+			verifyOptionalFields(s, a)
 		}
 
 		c := s.dial()

@@ -65,6 +65,7 @@ func tour(s *server) answers {
 	v.useOperatorsCalls()
 	v.useWhatRequestsName()
 	v.usePoolsAndPeeks()
+	v.useLimitersAndQuotaBackoffs()
 	v.listMetricsAndRoutes()
 	return v.seen
 }
@@ -221,8 +222,28 @@ func (v *visitor) usePoolsAndPeeks() {
 
 	populateUndeclaredPause(v.server, v.seen)
 	populateRollback(v.server, v.seen)
+	v.rest(200, "GET /v1/policies/rolled-back", "")
 	v.expect(200, "POST "+semaphores+"metered/consume", "cost.tokens=5&attr.tenant=acme")
 	v.rest(200, "GET "+semaphores+"metered/balances?search=ACM", "")
+}
+
+func (v *visitor) useLimitersAndQuotaBackoffs() {
+	populateWeightZero(v.server, v.seen)
+	v.rest(200, "GET "+semaphores+"chat%2Fanna/leases", "")
+	release := `{"type":"release","lease":"` + v.seen["later admission"].text("lease") + `",`
+	v.message(release+`"ref":"hang-up","used_follows":true}`, "released")
+	v.message(release+`"ref":"late settle","used":{"requests":99}}`, "released")
+	v.message(`{"type":"consume","ref":"reset","semaphore":"chat/anna","rate":"2000/366d","refill":true,`+
+		`"limiter":{"new_plan":true}}`, "consumed")
+
+	v.expect(201, "PUT "+semaphores+"exhausted", `{"limit":1,"backoff_max":"24h"}`)
+	lease := v.expect(200, "POST "+semaphores+"exhausted/acquire", "").text("lease")
+	v.message(`{"type":"release","ref":"quota","lease":"`+lease+`","quota_backoff":"24h"}`, "released")
+	v.rest(423, "POST "+semaphores+"exhausted/acquire", "wait=0")
+
+	v.expect(200, "PATCH "+semaphores+"key-a", `{"paused":true}`)
+	v.message(`{"type":"acquire","ref":"pool","permits":{"key-a":1,"key-b":1},"any":true,"wait":"1h"}`, "waiting")
+	v.rest(200, "GET "+semaphores+"key-a", "")
 }
 
 func (v *visitor) listMetricsAndRoutes() {

@@ -2,6 +2,8 @@
 
 import importlib
 import sys
+import time
+from wsgiref.types import StartResponse, WSGIEnvironment
 
 sys.path.insert(0, sys.argv[2])
 permitd = importlib.import_module("permitd")
@@ -19,3 +21,24 @@ try:
     raise AssertionError("a finished job ran again")
 except permitd.Problem as problem:
     assert problem.kind == "lease_released", problem
+
+members = permitd.Limiter(client, "member-python", rate="5/300d")
+companies = permitd.Limiter(client, "company-python", rate="1/300d")
+
+
+def route(environ: WSGIEnvironment, start_response: StartResponse) -> list[bytes]:
+    """A member's calls also count for the company, whose refusal refunds the member."""
+    members.admit("anna", also={companies: "acme"})
+    start_response("200 OK", [])
+    return [b"answer"]
+
+
+statuses = []
+for _ in range(2):
+    body = permitd.WSGIMiddleware(route)({"REQUEST_METHOD": "GET"}, lambda status, *_: statuses.append(status[:3]))
+    list(body)
+    if hasattr(body, "close"):  # WSGI makes this method optional.
+        body.close()
+assert statuses == ["200", "429"], statuses
+while members.balances("anna")["requests"].remaining != 4:
+    time.sleep(0.01)
