@@ -31,6 +31,10 @@ record Message(JsonObject json, String type) {
         this(json, json.get("type") instanceof JsonPrimitive type ? type.getAsString() : "");
     }
 
+    static Message empty() {
+        return new Message(new JsonObject());
+    }
+
     static Message parse(String text) {
         checkDepth(text);
         return new Message(JsonParser.parseString(text).getAsJsonObject());
