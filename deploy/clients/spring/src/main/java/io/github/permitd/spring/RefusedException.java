@@ -29,6 +29,9 @@ public final class RefusedException extends ErrorResponseException {
     RefusedException(String limit, HttpStatusCode status, Exception cause) {
         super(status, cause);
         this.limit = limit;
+        if (status != HttpStatus.TOO_MANY_REQUESTS) {
+            super.fillInStackTrace();
+        }
     }
 
     /** Returns what to throw for an error of the client. A mistake, such as a wrong token, stays as it is. */
@@ -58,6 +61,12 @@ public final class RefusedException extends ErrorResponseException {
     @Override
     public String getMessage() {
         return getStatusCode() + " from the limit " + limit;
+    }
+
+    /** Does nothing. A 429 has no stack trace, because recording one is slow, and floods of them are expected. */
+    @Override
+    public Throwable fillInStackTrace() {
+        return this;
     }
 
     /** A policy may choose a status that has no standard title. */
