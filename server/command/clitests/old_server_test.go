@@ -55,5 +55,6 @@ func TestUpgradeStatusShowsAnOlderFormat(t *testing.T) {
 		_, _ = io.WriteString(w, `{"format":5,"newest":6}`)
 	}))
 	defer old.Close()
-	expectEqual(t, "the output", mustRun(t, "upgrade", "status", "--url", old.URL), "storage format 5; the newest is 6\n")
+	got := mustRun(t, "upgrade", "status", "--url", old.URL)
+	expectEqual(t, "the output", got, "storage format 5; the newest is 6\n")
 }

@@ -33,7 +33,8 @@ func TestAnImportAppliesSlotsOrKeepsThemWithTheirDisabledOnes(t *testing.T) {
 			reported: []string{"changed db", "removed the slot a from db"},
 		},
 		"a replaced name": {
-			before: trees, file: "slots: [oak, elm, ash]", want: `disabled_slots ["oak"], limit 3, slots ["oak","elm","ash"]`,
+			before: trees, file: "slots: [oak, elm, ash]",
+			want:     `disabled_slots ["oak"], limit 3, slots ["oak","elm","ash"]`,
 			reported: []string{"changed db", "removed the slot fir from db"},
 		},
 		"a plain limit that is as high": {
