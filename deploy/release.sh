@@ -45,7 +45,7 @@ for system in $systems; do
 	GOOS=$os GOARCH=$arch go build ${full:+-trimpath} -ldflags "-s -w -X github.com/permitd/permitd/server/command.Version=$version" -o "$work/$system/" .
 	GOOS=$os GOARCH=$arch deploy/notices.sh >"$work/THIRD_PARTY_NOTICES.txt"
 	git archive --prefix="$name/" --add-file="$(ls "$work/$system"/permitd*)" --add-file="$work/THIRD_PARTY_NOTICES.txt" \
-		-o "$dist/$name.$kind" HEAD README.md CHANGELOG.md LICENSE
+		-o "$dist/$name.$kind" HEAD README.md CHANGELOG.md LICENSE deploy/upgrade/README.md
 done
 if [ -n "$full" ]; then
 	go run github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0 bin -json -version "v$version" -output "$dist/permitd_$version.cdx.json" "$work/linux/amd64/permitd"
