@@ -90,7 +90,8 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"balance.Fill(name, sem.unpaidFence, nil); if MUTANT { return }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
-		"a consume refills only one tenant", "engine/semaphore/state_peek.go", "fill(balance, s.catalog.rulesOfKey(key).Budgets)",
+		"a consume refills only one tenant", "engine/semaphore/state_peek.go",
+		"fill(balance, s.catalog.rulesOfKey(key).Budgets)",
 		"fill(balance, s.catalog.rulesOfKey(key).Budgets); if MUTANT { break }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
