@@ -50,7 +50,7 @@
 //
 //  1. POST /v1/semaphores/db/acquire is routed by Echo (routes.go), and gets a request id (http_middleware.go).
 //  2. Its origin, its token and its user's load are checked (the files access_*.go).
-//  3. The handler (rest_acquire.go) binds the parameters (httpio/request.go), and builds an engine.Acquire (api/acquire.go).
+//  3. The handler (rest_acquire.go) calls c.Bind (httpio/request.go), and builds an engine.Acquire (api/acquire.go).
 //  4. The engine asks the leader. If another server leads, it uses the connection of cluster/link.go.
 //  5. If db has a policy, the leader runs it first (package policies). The policy weighs the request, which decides how
 //     many permits it takes, or denies it. Then the request waits in the queue until those permits are free.

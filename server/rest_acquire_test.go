@@ -1,11 +1,13 @@
 package server_test
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/http/httptest"
 	"testing"
 
+	"github.com/permitd/permitd/engine/testenv"
 	"github.com/permitd/permitd/server/internal/assert"
 	"github.com/permitd/permitd/server/internal/servertest"
 )
@@ -30,4 +32,23 @@ func TestAGrantThatCannotBeFlushedIsGivenBack(t *testing.T) {
 	}()
 
 	s.ServeHTTP(w, r)
+}
+
+// If the error were hidden, the server would go on renewing a lease that nobody has.
+func TestAHoldStreamThatCannotBeFlushedEnds(t *testing.T) {
+	t.Parallel()
+	s := servertest.Serve(t)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Patience)
+	defer cancel()
+	r := httptest.NewRequestWithContext(ctx, "POST", "http://localhost"+db+"/hold?limit=1", nil)
+	defer func() {
+		if got := recover(); got != http.ErrAbortHandler {
+			t.Errorf("got the panic %v, want http.ErrAbortHandler", got)
+		}
+		if ctx.Err() != nil {
+			t.Error("the stream lasted until its request was cancelled, want it to end with the flush")
+		}
+	}()
+
+	s.ServeHTTP(unflushable{httptest.NewRecorder()}, r)
 }
