@@ -38,7 +38,7 @@ func oddRequests() (requests []oddRequest) {
 
 	// No request here changes anything: its subject is missing, it asks for too many permits, or its method is wrong.
 	for _, path := range []string{
-		"/nothing", "/docs/nothing", "/v1", "/v1/", "/v1/nothing", "/healthz/", "/readyz/", "/v1/ws",
+		"/nothing", "/nothing/deeper", "/v1", "/v1/", "/v1/nothing", "/healthz/", "/readyz/", "/v1/ws",
 		"/v1/replica", "/v1/upgrade", "/v1/acquire", "/v1/acquire/", "/v1/release", "/v1/semaphores/",
 		"/v1/semaphores//acquire", "/v1/semaphores/none/", "/v1/semaphores/none/acquire", "/v1/semaphores/none/acquire/",
 		"/v1/semaphores/none/nothing", "/v1/semaphores/none/leases/x", "/v1/semaphores/none/leases/x/y/z",
