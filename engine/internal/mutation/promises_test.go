@@ -28,8 +28,8 @@ func addPromiseMutants(mutants *Set) {
 			"if r.lease.Holder.IsRebootLock() {", "if !MUTANT && r.lease.Holder.IsRebootLock() {", simulation,
 		},
 		{
-			"an abandoned steady-state is served", "server/rest_fleetlock.go",
-			"return admission.Gone(", "return !MUTANT && admission.Gone(", simulation,
+			"an abandoned steady-state is served", "server/internal/httpio/writer.go", "return admission.Gone(",
+			`return !(MUTANT && c.Path() == FleetLockPath+"steady-state") && admission.Gone(`, simulation,
 		},
 		{
 			"a failover forgets that a reboot lock was confirmed", "engine/semaphore/state_lease.go",
@@ -41,7 +41,7 @@ func addPromiseMutants(mutants *Set) {
 		},
 		{
 			"a follower forwards an abandoned steady-state", "server/rest_fleetlock.go",
-			"\t\tif clientLeft(w, r) {", "if !MUTANT && clientLeft(w, r) {",
+			"\t\tif httpio.ClientLeft(c) {", "if !MUTANT && httpio.ClientLeft(c) {",
 			Suite{Dir: filepath.Join(root, "server/httptests"), Run: "SteadyState"},
 		},
 		{
