@@ -54,6 +54,11 @@ func TestAnImportAppliesSlotsOrKeepsThemWithTheirDisabledOnes(t *testing.T) {
 			want: `description new, disabled_slots ["4"], limit 5`, reported: []string{"changed db"},
 			refusal: "line 1: db: the slots were not applied, and the limit stays 5" + lowersTo2,
 		},
+		"names on a later line of the file": {
+			before: "limit: 5", file: "ttl: 30s,\n  slots: [a]", want: "limit 5",
+			refusal: "line 2: db: the slots were not applied, and the limit stays 5; " +
+				"--lower lowers it to 1, which can delay or refuse callers",
+		},
 		"numbers on both sides": {
 			before: "limit: 4, disabled_slots: [1, 3]", file: "limit: 2, disabled_slots: [0, 1]",
 			want: `disabled_slots ["1","3","0"], limit 4`, reported: []string{"changed db"},
