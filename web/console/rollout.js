@@ -248,7 +248,11 @@ function EarlierConfiguration({policy, user, isAmbiguous}) {
     ${earlier && html`<p class="mono output pasteable">${earlier}</p>`}`
 }
 
-/** @type {(value?: string) => string | undefined} reads a value in an event's reason, unless JSON lacks one of its escapes */
+/**
+ * Returns the text of a value that Go has quoted in an event's reason. If the value has an escape that JSON lacks, such
+ * as \x01, it stays quoted.
+ * @type {(value?: string) => string | undefined}
+ */
 const unquote = value => value === "none" ? "" : /^"([^"\\]|\\["\\nrtu])*"$/.test(value ?? "") ? JSON.parse(value ?? "") : value
 
 /** @typedef {{version: Version, resume: () => Promise<void>}} ForAll a rollback for all that waits for one binding */
