@@ -41,3 +41,26 @@ func TestTheStartTimeAndNotThePIDTellsWhichProcessIsOlder(t *testing.T) {
 		t.Errorf("got the order %d, want tee before the worker", got)
 	}
 }
+
+// A script has failed while `dump | gzip | timeout 1h upload &` runs. If gzip got the signal before the children of
+// timeout, the upload would see the end of its input, and publish half a dump.
+func TestALaterStageAndItsChildrenGetTheSignalBeforeAnEarlierStage(t *testing.T) {
+	t.Parallel()
+	const supervisorPID = 10
+	var got []string
+
+	for _, p := range inSignalOrder([]processInfo{
+		{name: "dump", pid: 12, parent: supervisorPID},
+		{name: "gzip", pid: 13, parent: supervisorPID},
+		{name: "timeout", pid: 14, parent: supervisorPID},
+		{name: "upload", pid: 15, parent: 14},
+		{name: "query", pid: 16, parent: 12},
+		{name: "curl", pid: 17, parent: 15},
+	}) {
+		got = append(got, p.name)
+	}
+
+	if diff := cmp.Diff([]string{"timeout", "upload", "curl", "gzip", "dump", "query"}, got); diff != "" {
+		t.Errorf("the order (-want +got):\n%s", diff)
+	}
+}
