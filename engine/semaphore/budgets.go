@@ -14,7 +14,7 @@ import (
 // Package budget counts the tokens. This file decides which budgets apply to whom.
 //
 // A balance is what is left of the budgets of one owner. A semaphore holds its own balance. The ledger (budgets.ledger)
-// is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under shareKey,
+// is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under tenantKey,
 // and that of a template's idle semaphore (memory_guard_idle.go) under the semaphore's name.
 
 // budgets owns the ledger, and the callbacks for spending and warnings. It finds, charges and refills balances.
@@ -33,22 +33,22 @@ type budgets struct {
 	ledger *budget.Ledger
 }
 
-// shareSeparator stands between the semaphore and the share in a key. No name contains it.
-const shareSeparator = "\t"
+// tenantSeparator stands between the semaphore and the share in a key. No name contains it.
+const tenantSeparator = "\t"
 
-// shareKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
-func shareKey(semaphore, share string) string {
-	return semaphore + shareSeparator + storedShareName(share)
+// tenantKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
+func tenantKey(semaphore, tenant string) string {
+	return semaphore + tenantSeparator + storedTenantName(tenant)
 }
 
-// storedShareName returns the name of a share as it stands in a key. A share is named by an attribute, which may be any
+// storedTenantName returns the name of a share as it stands in a key. A share is named by an attribute, which may be any
 // text, so an invalid name is hashed. No definition can list such a share, so it has the default budgets, those of "*",
 // with or without the hash.
-func storedShareName(share string) string {
-	if ValidText("share", share, 0, NameMax) != nil {
-		return fmt.Sprintf("%s%x", shareSeparator, sha256.Sum256([]byte(share)))
+func storedTenantName(tenant string) string {
+	if ValidText("share", tenant, 0, NameMax) != nil {
+		return fmt.Sprintf("%s%x", tenantSeparator, sha256.Sum256([]byte(tenant)))
 	}
-	return share
+	return tenant
 }
 
 // rulesAt returns the rules of a balance of sem or of one of its shares, which has these budgets.
@@ -75,13 +75,13 @@ func (bs *budgets) define(sem *semaphore) {
 // noBalance is the balance of each share without budgets. It is never changed.
 var noBalance budget.Balance
 
-// shareBalance returns the balance of a share's own budgets.
-func (bs *budgets) shareBalance(sem *semaphore, share string) *budget.Balance {
-	budgets := sem.def.BudgetsOf(share)
+// tenantBalance returns the balance of a share's own budgets.
+func (bs *budgets) tenantBalance(sem *semaphore, tenant string) *budget.Balance {
+	budgets := sem.def.BudgetsOf(tenant)
 	if len(budgets) == 0 {
 		return &noBalance
 	}
-	return bs.ledger.Open(shareKey(sem.name, share), bs.rulesAt(sem, budgets))
+	return bs.ledger.Open(tenantKey(sem.name, tenant), bs.rulesAt(sem, budgets))
 }
 
 // chargeGrant charges the cost of r to the budgets of sem and of r's share (tenant), and adds it to p.Cost.
@@ -91,8 +91,8 @@ func (bs *budgets) chargeGrant(sem *semaphore, r *request, p *Permits) {
 		bs.charge(&sem.added.balance, r, p)
 		sem.added.ratesUsedAt = bs.now
 	}
-	if sem.shares != nil {
-		bs.charge(bs.shareBalance(sem, p.Share), r, p)
+	if sem.tenants != nil {
+		bs.charge(bs.tenantBalance(sem, p.Tenant), r, p)
 	}
 }
 
@@ -138,10 +138,10 @@ func (bs *budgets) prepaidBatch(r *request) int64 {
 	return batch
 }
 
-// firstShareBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is
+// firstTenantBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is
 // none.
-func (bs *budgets) firstShareBalance(name string) *budget.Balance {
-	for _, b := range bs.ledger.Range(shareKey(name, ""), "") {
+func (bs *budgets) firstTenantBalance(name string) *budget.Balance {
+	for _, b := range bs.ledger.Range(tenantKey(name, ""), "") {
 		return b
 	}
 	return nil
@@ -152,14 +152,14 @@ func (bs *budgets) firstShareBalance(name string) *budget.Balance {
 func (bs *budgets) nextInLedger(prefix, after string) string {
 	// The newline sorts behind the keys of the name's shares, and before each longer name.
 	for key := range bs.ledger.Range(prefix, after+"\n") {
-		name, _, _ := strings.Cut(key, shareSeparator)
+		name, _, _ := strings.Cut(key, tenantSeparator)
 		return name
 	}
 	return ""
 }
 
-func (bs *budgets) dropShareBalances(sem *semaphore) {
-	for key := range bs.ledger.Range(shareKey(sem.name, ""), "") {
+func (bs *budgets) dropTenantBalances(sem *semaphore) {
+	for key := range bs.ledger.Range(tenantKey(sem.name, ""), "") {
 		bs.ledger.Drop(key)
 	}
 }
@@ -171,54 +171,54 @@ func (bs *budgets) statusOf(balance *budget.Balance) (list []BudgetStatus) {
 	return list
 }
 
-// shareNameMax bounds the name of a share, in bytes. No attribute of a request is longer.
-const shareNameMax = 1024
+// tenantNameMax bounds the name of a share, in bytes. No attribute of a request is longer.
+const tenantNameMax = 1024
 
-func shareTooLong(share string) error {
-	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(share), shareNameMax)
+func tenantTooLong(tenant string) error {
+	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(tenant), tenantNameMax)
 }
 
 // listedHash matches how lists show a share that is Hashed. The command line and the console add "sha256:".
 var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
 
-// hashedShareKey returns the ledger's key for a share. If share looks like a hash, the key is that of the share whose
+// hashedTenantKey returns the ledger's key for a share. If share looks like a hash, the key is that of the share whose
 // name has this hash.
-func hashedShareKey(semaphore, share string) string {
-	if match := listedHash.FindStringSubmatch(share); match != nil {
-		return semaphore + shareSeparator + shareSeparator + match[1]
+func hashedTenantKey(semaphore, tenant string) string {
+	if match := listedHash.FindStringSubmatch(tenant); match != nil {
+		return semaphore + tenantSeparator + tenantSeparator + match[1]
 	}
-	return shareKey(semaphore, share)
+	return tenantKey(semaphore, tenant)
 }
 
-// listedShareKey returns the ledger's key for a share that an operator has named, perhaps by a hash from a list.
+// listedTenantKey returns the ledger's key for a share that an operator has named, perhaps by a hash from a list.
 //
 // A tenant's real name can look like a hash too, such as the digest of its API key, and a top-up must reach that tenant
 // even before it has a balance. So share counts as a hash only if the ledger has a balance under that hash, and d has
 // no budgets for a share of that very name.
-func (bs *budgets) listedShareKey(semaphore string, d *Definition, share string) string {
-	hashed := hashedShareKey(semaphore, share)
-	if _, named := d.LimitsOrNone().ShareBudgets[share]; !named && bs.ledger.Find(hashed) != nil {
+func (bs *budgets) listedTenantKey(semaphore string, d *Definition, tenant string) string {
+	hashed := hashedTenantKey(semaphore, tenant)
+	if _, named := d.LimitsOrNone().TenantBudgets[tenant]; !named && bs.ledger.Find(hashed) != nil {
 		return hashed
 	}
-	return shareKey(semaphore, share)
+	return tenantKey(semaphore, tenant)
 }
 
-// listedShareBalance returns the balance of a share that an operator has named. See listedShareKey.
-func (bs *budgets) listedShareBalance(sem *semaphore, share string) *budget.Balance {
-	key := bs.listedShareKey(sem.name, &sem.def, share)
-	return bs.ledger.Open(key, bs.rulesAt(sem, sem.def.BudgetsOf(share)))
+// listedTenantBalance returns the balance of a share that an operator has named. See listedTenantKey.
+func (bs *budgets) listedTenantBalance(sem *semaphore, tenant string) *budget.Balance {
+	key := bs.listedTenantKey(sem.name, &sem.def, tenant)
+	return bs.ledger.Open(key, bs.rulesAt(sem, sem.def.BudgetsOf(tenant)))
 }
 
-// addIdleShares appends the shares that have a balance but neither hold nor wait, by name, until list has SharesListed
+// addIdleTenants appends the shares that have a balance but neither hold nor wait, by name, until list has TenantsListed
 // entries. A tenant that only consumes holds no lease, and would otherwise be missing most of the time.
-func (bs *budgets) addIdleShares(sem *semaphore, list []ShareStatus) []ShareStatus {
-	if len(sem.def.LimitsOrNone().ShareBudgets) == 0 {
+func (bs *budgets) addIdleTenants(sem *semaphore, list []TenantStatus) []TenantStatus {
+	if len(sem.def.LimitsOrNone().TenantBudgets) == 0 {
 		return list
 	}
-	prefix := shareKey(sem.name, "")
+	prefix := tenantKey(sem.name, "")
 	add := func(name string) {
-		if sh := sem.shares.of(name); sh.permits+sh.waiting() == 0 && len(list) < SharesListed {
-			list = append(list, ShareStatus{Name: name, Max: sem.def.CapOf(name)})
+		if sh := sem.tenants.of(name); sh.permits+sh.waiting() == 0 && len(list) < TenantsListed {
+			list = append(list, TenantStatus{Name: name, Max: sem.def.CapOf(name)})
 		}
 	}
 	if bs.ledger.Find(prefix) != nil { // This is the share without a name.
@@ -226,7 +226,7 @@ func (bs *budgets) addIdleShares(sem *semaphore, list []ShareStatus) []ShareStat
 	}
 	for key := range bs.ledger.Range(prefix, prefix+" ") { // This skips hashed names, which sort before a space.
 		add(key[len(prefix):])
-		if len(list) >= SharesListed {
+		if len(list) >= TenantsListed {
 			break
 		}
 	}
@@ -246,13 +246,13 @@ func (bs *budgets) recentLoss() int64 {
 // forgetLoss makes the budgets of new names begin full again. Call topUpKeys.storeAgain afterwards.
 func (bs *budgets) forgetLoss() { bs.ledger.Emptied = 0 }
 
-// sharesBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
+// tenantsBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
 // quota's present window. lossUnix is the Unix time of the loss, or 0 if there was none.
-func (bs *budgets) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
+func (bs *budgets) tenantsBeginEmpty(d *Definition, lossUnix int64) bool {
 	if lossUnix == 0 {
 		return false
 	}
-	for _, budgets := range d.LimitsOrNone().ShareBudgets {
+	for _, budgets := range d.LimitsOrNone().TenantBudgets {
 		if bs.ledger.BeginsEmpty(budgets, lossUnix) {
 			return true
 		}
@@ -263,9 +263,9 @@ func (bs *budgets) sharesBeginEmpty(d *Definition, lossUnix int64) bool {
 // refillInLedger fills the balances that f selects of a semaphore that is not in memory, and so has no leases.
 func (bs *budgets) refillInLedger(name string, d *Definition, f *refilling) {
 	const noFence = 0
-	if f.Share != "" {
-		if b := bs.ledger.Find(bs.listedShareKey(name, d, f.Share)); b != nil {
-			bs.refillShare(b, noFence, f)
+	if f.Tenant != "" {
+		if b := bs.ledger.Find(bs.listedTenantKey(name, d, f.Tenant)); b != nil {
+			bs.refillTenant(b, noFence, f)
 		}
 		return
 	}
@@ -273,32 +273,32 @@ func (bs *budgets) refillInLedger(name string, d *Definition, f *refilling) {
 		b.Fill(f.Budget, noFence, f.kept.Common)
 	}
 	if !f.Common {
-		bs.refillAllShares(name, noFence, f)
+		bs.refillAllTenants(name, noFence, f)
 	}
 }
 
-// refillShare fills b, which is a balance of the share that f names.
-func (bs *budgets) refillShare(b *budget.Balance, lastFence int64, f *refilling) {
+// refillTenant fills b, which is a balance of the share that f names.
+func (bs *budgets) refillTenant(b *budget.Balance, lastFence int64, f *refilling) {
 	for _, status := range bs.statusOf(b) {
-		f.shareHasSpent = f.shareHasSpent || f.covers(status.Name) && status.Balance < status.Capacity()
+		f.tenantHasSpent = f.tenantHasSpent || f.covers(status.Name) && status.Balance < status.Capacity()
 	}
-	b.Fill(f.Budget, lastFence, f.kept.Shares)
+	b.Fill(f.Budget, lastFence, f.kept.Tenants)
 }
 
-func (bs *budgets) refillAllShares(name string, lastFence int64, f *refilling) {
-	for _, b := range bs.ledger.Range(shareKey(name, ""), "") {
-		b.Fill(f.Budget, lastFence, f.kept.Shares)
+func (bs *budgets) refillAllTenants(name string, lastFence int64, f *refilling) {
+	for _, b := range bs.ledger.Range(tenantKey(name, ""), "") {
+		b.Fill(f.Budget, lastFence, f.kept.Tenants)
 	}
 }
 
 func (bs *budgets) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
-	if t.Share == "" && sem.hasAddedRates() && sem.added.budgets[t.Budget] != (Budget{}) {
+	if t.Tenant == "" && sem.hasAddedRates() && sem.added.budgets[t.Budget] != (Budget{}) {
 		return &sem.added.balance
 	}
-	if t.Share == "" {
+	if t.Tenant == "" {
 		return &sem.budgets
 	}
-	return bs.listedShareBalance(sem, t.Share)
+	return bs.listedTenantBalance(sem, t.Tenant)
 }
 
 // repeatedTopUp answers a top-up whose key is known, and changes nothing. sem is nil if it was deleted since.

@@ -125,8 +125,8 @@ func (sem *semaphore) warnOfCounts(r *Report, budget string) string {
 }
 
 // warnOfMissedWeight warns of each ambiguous budget of sem that pays 1, although the cost requests is a weight.
-func (bs *budgets) warnOfMissedWeight(r *Report, sem *semaphore, share string, cost map[string]int64) {
-	for b := range bs.bucketsOf(sem, share, false /* namesRate */) {
+func (bs *budgets) warnOfMissedWeight(r *Report, sem *semaphore, tenant string, cost map[string]int64) {
+	for b := range bs.bucketsOf(sem, tenant, false /* namesRate */) {
 		if _, isNamed := cost[b.Name()]; isNamed || !isAmbiguous(new(b.Status(bs.now))) {
 			continue
 		}

@@ -64,8 +64,8 @@ func (w *workload) balanceRecords() (n int) {
 // At most three names may be in use at a time.
 func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[string]Budget), owner func(int) client)) {
 	t.Parallel()
-	perShare := func(budgets map[string]Budget) Definition {
-		return Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budgets}}}
+	perTenant := func(budgets map[string]Budget) Definition {
+		return Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": budgets}}}
 	}
 	perName := func(budgets map[string]Budget) Definition { return Definition{Limits: &Limits{Budgets: budgets}} }
 	tenantClient := func(i int) client {
@@ -79,9 +79,9 @@ func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[strin
 		definition func(map[string]Budget) Definition
 		owner      func(int) client
 	}{
-		{"share", perShare, tenantClient},
+		{"share", perTenant, tenantClient},
 		{"name", perName, nameClient},
-		{"share of a name", perShare, nameClient},
+		{"share of a name", perTenant, nameClient},
 	} {
 		t.Run(kind.name, func(t *testing.T) {
 			w := newWorkload(t)
@@ -153,10 +153,10 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 }
 
 // Two names have spent 60 of 1,000 tokens, and the first is unloaded. A new ShareBy must give both full balances.
-func TestAnotherShareByResetsTheSharesOfUnloadedNames(t *testing.T) {
+func TestAnotherShareByResetsTheTenantsOfUnloadedNames(t *testing.T) {
 	t.Parallel()
 	sharedBy := func(attribute string) Definition {
-		return Definition{ShareBy: attribute, Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": monthly}}}
+		return Definition{ShareBy: attribute, Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": monthly}}}
 	}
 	for name, c := range map[string]struct {
 		change func(w *workload)
@@ -331,7 +331,7 @@ func TestAFloodOfNamesIsShelvedAtOnce(t *testing.T) {
 	w.checkBalance(client{semaphores: []string{"0"}}, 40)
 }
 
-func TestAGrantWritesOnlyTheBalanceOfItsShare(t *testing.T) {
+func TestAGrantWritesOnlyTheBalanceOfItsTenant(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "put api share_by=tenant share_rate=9/1h", "a: acquire api tenant=a", "b: acquire api tenant=b")
@@ -450,13 +450,13 @@ func TestKnownOwnersAreServedByALeaderThatLoadsTooManyBalances(t *testing.T) {
 }
 
 // Balances fill the memory, so new tenants are refused. The definition names acme and beta, which must still get in.
-func TestAShareThatTheDefinitionNamesIsNeverNew(t *testing.T) {
+func TestATenantThatTheDefinitionNamesIsNeverNew(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
 	w.state.LimitMemory(100_000)
 	w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{
-		ShareBudgets:   map[string]map[string]Budget{"*": monthly, "acme": monthly},
-		ShareOverrides: map[string]int{"beta": 5},
+		TenantBudgets:   map[string]map[string]Budget{"*": monthly, "acme": monthly},
+		TenantOverrides: map[string]int{"beta": 5},
 	}})
 	err := w.spendUntilRefused(func(i int) client { return client{name: fmt.Sprint(i), cost: 1} })
 	if !strings.Contains(err.Detail, "`permitd balances NAME`") {

@@ -69,11 +69,11 @@ func TestSimulationOfBusyRates(t *testing.T) {
 			w.define(name, pick(random,
 				Definition{Limits: &Limits{Budgets: drawRate()}},
 				Definition{
-					ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": drawRate()}},
+					ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": drawRate()}},
 				},
 				Definition{
 					ShareBy: "tenant",
-					Limits:  &Limits{Budgets: drawRate(), ShareBudgets: map[string]map[string]Budget{"0": drawRate()}},
+					Limits:  &Limits{Budgets: drawRate(), TenantBudgets: map[string]map[string]Budget{"0": drawRate()}},
 				},
 			))
 		}
@@ -156,18 +156,18 @@ func TestOnlyAConsumeOfABusyRateNeedsNoWrite(t *testing.T) {
 
 // Two consumes use up the common budget, and prepay the tenant's rate. An edit then drops the common budget. A failover
 // could lose that edit, so the next grant must wait for the edit's batch. Event.Prepaid names the batch to wait for.
-func TestAPrepaidShareWaitsForAnEditOfItsSemaphore(t *testing.T) {
+func TestAPrepaidTenantWaitsForAnEditOfItsSemaphore(t *testing.T) {
 	for _, name := range []string{"api", "api*"} {
-		w, shares := newWorkload(t), map[string]map[string]Budget{"*": rate(1000, time.Second, 1000)}
+		w, tenants := newWorkload(t), map[string]map[string]Budget{"*": rate(1000, time.Second, 1000)}
 		a := client{name: "acme", cost: 1}.request(0)
 		a.Consume = true
 		w.define(name, Definition{
-			ShareBy: "tenant", Limits: &Limits{Budgets: rate(2, time.Hour, 2), ShareBudgets: shares},
+			ShareBy: "tenant", Limits: &Limits{Budgets: rate(2, time.Hour, 2), TenantBudgets: tenants},
 		})
 		w.acquireNow(a)
 		w.acquireNow(a)
 		before := w.state.Batch()
-		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: shares}})
+		w.define(name, Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: tenants}})
 		w.run(0)
 		if e := w.acquireNow(a); e.Granted == nil || e.Prepaid <= before {
 			t.Errorf("%s: %+v, want a grant that waits for the edit, which came after batch %d", name, e, before)

@@ -113,7 +113,7 @@ func acceptedAmounts(d *Definition) []string {
 		return []string{anyAmount}
 	}
 	amounts := definition.CostsOf(d)
-	if isLimit(d.Limit) || d.MinHold > 0 || d.ShareMax > 0 || len(d.LimitsOrNone().ShareOverrides) > 0 {
+	if isLimit(d.Limit) || d.MinHold > 0 || d.TenantMax > 0 || len(d.LimitsOrNone().TenantOverrides) > 0 {
 		amounts = append(amounts, permitsAmount)
 	}
 	return amounts

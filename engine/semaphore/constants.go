@@ -77,9 +77,9 @@ const (
 	// AmountMax bounds a rate, a burst and a cost.
 	AmountMax = budget.AmountMax
 	// SlotNamesMax is the most slots of a semaphore that may be named or disabled.
-	SlotNamesMax      = definition.SlotNamesMax
-	ShareOverridesMax = definition.ShareOverridesMax
-	// SharesListed is the most shares in Detail.Shares.
-	SharesListed = 100
-	TemplatesMax = 1000
+	SlotNamesMax       = definition.SlotNamesMax
+	TenantOverridesMax = definition.TenantOverridesMax
+	// TenantsListed is the most shares in Detail.Tenants.
+	TenantsListed = 100
+	TemplatesMax  = 1000
 )

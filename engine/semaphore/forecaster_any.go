@@ -21,8 +21,8 @@ func (fc *forecaster) mostPromising(c *choice) (best *request) {
 	for _, m := range c.members {
 		sem := m.semaphores[0]
 		ready, _ := sem.budgetsReadyAt(m)
-		shareReady, _ := fc.queues.shareBudgetsReadyAt(sem, m)
-		ready = max(ready, shareReady, fc.grantTime(m))
+		tenantReady, _ := fc.queues.tenantBudgetsReadyAt(sem, m)
+		ready = max(ready, tenantReady, fc.grantTime(m))
 		if sem.pausedOrDisabled() {
 			ready = Never
 		}
@@ -37,10 +37,10 @@ func (fc *forecaster) mostPromising(c *choice) (best *request) {
 // servedAhead estimates how many of the waiters that semaphore.ahead counts for r will be served by sem.
 // It rounds down: behind 7 waiters for any of 8 equal keys, one key is left that serves nobody else first.
 func (fc *forecaster) servedAhead(sem *semaphore, r *request) (n float64) {
-	if sem.shares == nil {
+	if sem.tenants == nil {
 		return roundDown(fc.servedBy(sem, sem.queue.present, sem.ahead(r)))
 	}
-	for sub := range sem.shares.of(r.lease.Permits[0].Share).subqueues {
+	for sub := range sem.tenants.of(r.lease.Permits[0].Tenant).subqueues {
 		n += fc.servedBy(sem, sub.requestSet, countBefore(sub.requestSet, r.waiter.entry))
 	}
 	return roundDown(n)

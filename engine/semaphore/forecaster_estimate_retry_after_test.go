@@ -28,8 +28,8 @@ type crowd struct {
 	stuck time.Duration
 	// stay makes the callers pollers.
 	stay time.Duration
-	// shareMax caps the tenant that all callers belong to.
-	shareMax int
+	// tenantMax caps the tenant that all callers belong to.
+	tenantMax int
 	// permits is how many permits each caller asks for. Default: 1.
 	permits int
 }
@@ -87,8 +87,8 @@ func (c crowd) run(t *testing.T, style retryStyle) *crowdRun {
 		random: rand.New(rand.NewPCG(1, 2)), callerOf: map[string]int{},
 	}
 	definition := fmt.Sprintf("put db limit=%d", c.limit)
-	if c.shareMax > 0 {
-		definition += fmt.Sprintf(" share_by=user share_max=%d", c.shareMax)
+	if c.tenantMax > 0 {
+		definition += fmt.Sprintf(" share_by=user share_max=%d", c.tenantMax)
 	}
 	r.do(t, definition)
 	for i := range 16 {
@@ -185,7 +185,7 @@ func TestACrowdThatObeysFinishesSoonAndIsRefusedNoMoreOften(t *testing.T) {
 		{crowd{name: "jobs of a second", limit: 1, callers: 32, hold: time.Second}, time.Minute},
 		{crowd{name: "ten permits", limit: 10, callers: 200, hold: hold}, 2 * time.Second},
 		{crowd{name: "jobs of three permits", limit: 30, permits: 3, callers: 200, hold: hold}, 2 * time.Second},
-		{crowd{name: "a tenant at its cap", limit: 100, shareMax: 1, callers: 32, hold: hold}, 3 * time.Second},
+		{crowd{name: "a tenant at its cap", limit: 100, tenantMax: 1, callers: 32, hold: hold}, 3 * time.Second},
 		{crowd{name: "pollers", limit: 1, callers: 32, hold: hold, stay: time.Minute}, 3 * time.Second},
 		{crowd{name: "steady arrivals", limit: 1, callers: 900, hold: hold, arrival: time.Minute}, 75 * time.Second},
 	} {
@@ -220,7 +220,7 @@ func TestACrowdThatCannotWinIsSoonToldToWaitLong(t *testing.T) {
 		{name: "holders of several permits", limit: 12, permits: 3, callers: 100, hold: hold, endless: true},
 		{name: "holders that vary", limit: 1, callers: 32, hold: hold, endless: true, varies: true},
 		{name: "waiters take every permit", limit: 4, callers: 100, hold: hold, waiters: 8, arrival: time.Second},
-		{name: "a tenant at its cap", limit: 100, shareMax: 1, callers: 32, hold: hold, endless: true},
+		{name: "a tenant at its cap", limit: 100, tenantMax: 1, callers: 32, hold: hold, endless: true},
 		{name: "a stuck holder", limit: 1, callers: 32, hold: hold, stuck: 2 * time.Minute, endless: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -24,7 +24,7 @@ func estimateCases() map[string]estimateCase {
 	busy, light := client{workers: 40, hold: hold}, client{workers: 1, hold: hold}
 	shared := Definition{ShareBy: "tenant"}
 	capped := func(most int, overrides map[string]int) Definition {
-		return Definition{ShareBy: "tenant", ShareMax: most, Limits: &Limits{ShareOverrides: overrides}}
+		return Definition{ShareBy: "tenant", TenantMax: most, Limits: &Limits{TenantOverrides: overrides}}
 	}
 	budgeted := func(l Limits) Definition { return Definition{ShareBy: "tenant", Limits: &l} }
 	paying := func(workers int) client { return client{workers: workers, hold: hold, cost: 1} }
@@ -47,8 +47,8 @@ func estimateCases() map[string]estimateCase {
 		"capped neighbours":     {capped(1, map[string]int{"acme": 20}), busy, client{workers: 3, hold: hold}, 9},
 		"min_hold":              {Definition{ShareBy: "tenant", MinHold: 3 * hold}, busy, busy, 1},
 		"a common budget":       {budgeted(Limits{Budgets: rate(1, time.Second, 1)}), paying(30), paying(30), 1},
-		"a budget of its own":   {budgeted(Limits{ShareBudgets: onlyAcmeLimited}), paying(9), busy, 1},
-		"neighbours out of pay": {budgeted(Limits{ShareBudgets: onlyOthersLimited}), busy, paying(3), 15},
+		"a budget of its own":   {budgeted(Limits{TenantBudgets: onlyAcmeLimited}), paying(9), busy, 1},
+		"neighbours out of pay": {budgeted(Limits{TenantBudgets: onlyOthersLimited}), busy, paying(3), 15},
 	}
 }
 

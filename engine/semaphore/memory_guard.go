@@ -150,9 +150,9 @@ func (mg *memoryGuard) admitBalances(a *Acquire, semaphores []*semaphore) *Error
 		return nil
 	}
 	for _, sem := range semaphores {
-		share := shareName(&sem.def, &a.Holder, a.Attributes)
-		isNewShare := mg.isNewShare(sem, share)
-		needsLedger := isNewShare || mg.isNewName(sem)
+		tenant := tenantName(&sem.def, &a.Holder, a.Attributes)
+		isNewTenant := mg.isNewTenant(sem, tenant)
+		needsLedger := isNewTenant || mg.isNewName(sem)
 		if !needsLedger && !mg.isNewRate(a, sem) {
 			continue
 		}
@@ -163,8 +163,8 @@ func (mg *memoryGuard) admitBalances(a *Acquire, semaphores []*semaphore) *Error
 			}
 		}
 		owner := "this new name of " + sem.label()
-		if isNewShare {
-			owner = fmt.Sprintf("the new share %.64q of %s", share, sem.name)
+		if isNewTenant {
+			owner = fmt.Sprintf("the new share %.64q of %s", tenant, sem.name)
 		} else if !needsLedger {
 			owner = "the new name " + sem.name
 		}
@@ -180,7 +180,7 @@ func (mg *memoryGuard) admitBalances(a *Acquire, semaphores []*semaphore) *Error
 // definition must not lock out the others, so those with few balances share half of the reserve. The other half is
 // left to the users who have little.
 func (mg *memoryGuard) fitsBalanceReserve(sem *semaphore) bool {
-	prefix := sem.name + shareSeparator
+	prefix := sem.name + tenantSeparator
 	if sem.template != "" {
 		prefix = prefixOf(sem.template)
 	}
@@ -199,13 +199,13 @@ func (mg *memoryGuard) isNewRate(a *Acquire, sem *semaphore) bool {
 	return !exists && mg.budgets.ledger.Find(sem.name) == nil && !mg.mayOverflow(sem)
 }
 
-// isNewShare reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
+// isNewTenant reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
 // permits or waiters, or if the definition names it.
-func (mg *memoryGuard) isNewShare(sem *semaphore, share string) bool {
+func (mg *memoryGuard) isNewTenant(sem *semaphore, tenant string) bool {
 	l := sem.def.LimitsOrNone()
-	_, named := l.ShareBudgets[share]
-	return len(sem.def.BudgetsOf(share)) > 0 && !named && l.ShareOverrides[share] == 0 &&
-		sem.shares.of(share) == noShare && mg.budgets.ledger.Find(shareKey(sem.name, share)) == nil
+	_, named := l.TenantBudgets[tenant]
+	return len(sem.def.BudgetsOf(tenant)) > 0 && !named && l.TenantOverrides[tenant] == 0 &&
+		sem.tenants.of(tenant) == noTenant && mg.budgets.ledger.Find(tenantKey(sem.name, tenant)) == nil
 }
 
 // isNewName reports whether a request would add a balance for an unknown semaphore: sem has budgets from a template, is
@@ -213,7 +213,7 @@ func (mg *memoryGuard) isNewShare(sem *semaphore, share string) bool {
 func (mg *memoryGuard) isNewName(sem *semaphore) bool {
 	_, exists := mg.catalog.semaphores.Get(sem.name)
 	return !exists && sem.template != "" && sem.def.HasBudgets() &&
-		mg.budgets.ledger.Find(sem.name) == nil && mg.budgets.firstShareBalance(sem.name) == nil
+		mg.budgets.ledger.Find(sem.name) == nil && mg.budgets.firstTenantBalance(sem.name) == nil
 }
 
 // makeRoomForSemaphores returns an error unless the user of a may create n more semaphores by using them. To make room

@@ -195,7 +195,7 @@ func TestACrowdUnderATemplateLeavesRoomForOtherTemplatesAndTenants(t *testing.T)
 	w.define("login/*", definitionWithRate(threeAnHour))
 	w.define("search/*", definitionWithRate(threeAnHour))
 	perTenant := map[string]map[string]Budget{"*": {rateBudget: threeAnHour}}
-	w.define("plans", Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: perTenant}})
+	w.define("plans", Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: perTenant}})
 	w.visit("login/", 12_000)
 	w.expectGrants("the crowd", w.visit("login/late", 10), 0)
 

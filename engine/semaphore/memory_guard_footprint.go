@@ -94,11 +94,11 @@ func (r *request) footprint() int {
 }
 
 // definitionFootprint estimates the bytes of a semaphore with the definition d. Texts and entries count twice, since
-// the stored record has a copy. An entry of ShareBudgets is a map itself, and counts as four entries.
+// the stored record has a copy. An entry of TenantBudgets is a map itself, and counts as four entries.
 func definitionFootprint(d *Definition) int {
 	l := d.LimitsOrNone()
 	return semaphoreBytes + 2*(len(d.Description)+len(d.Policy.Config)+len(d.Shadow.Config)) +
-		2*entryBytes*(len(l.Budgets)+4*len(l.ShareBudgets)+len(l.ShareOverrides)+len(l.Slots)+len(l.DisabledSlots))
+		2*entryBytes*(len(l.Budgets)+4*len(l.TenantBudgets)+len(l.TenantOverrides)+len(l.Slots)+len(l.DisabledSlots))
 }
 
 // footprint estimates the bytes of a semaphore. If the semaphore only refers to its template's definition, the

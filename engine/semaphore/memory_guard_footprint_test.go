@@ -13,7 +13,7 @@ import (
 // has outgrown its estimate. It measures the whole heap, so it must not run in parallel with other tests.
 func TestTheEstimatesOfPollersAndBalancesCoverTheirHeap(t *testing.T) {
 	daily := map[string]Budget{"tokens": {Amount: 1000, Per: 24 * time.Hour}}
-	perTenant := Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": daily}}}
+	perTenant := Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": daily}}}
 	consume := func(prefix string) func(id string) Acquire {
 		return func(id string) Acquire {
 			return Acquire{Consume: true, Attributes: map[string]string{"tenant": prefix + id}}

@@ -66,7 +66,7 @@ func (qs *queues) balanceChanged(sem *semaphore) {
 // updateCandidateOfBalance is updateCandidate for the share whose balance has this key in the ledger, if that share
 // waits.
 func (qs *queues) updateCandidateOfBalance(sem *semaphore, key string) {
-	if sh := sem.shares.shareOfBalance(key); sh != nil && sh.waiting() > 0 {
+	if sh := sem.tenants.tenantOfBalance(key); sh != nil && sh.waiting() > 0 {
 		qs.updateCandidate(&sh.subqueue)
 	}
 }
@@ -78,12 +78,12 @@ func (qs *queues) reviseBudgets(sem *semaphore, old *Limits) {
 	if sem.pausedOrDisabled() || !maps.Equal(l.Budgets, old.Budgets) {
 		qs.reviseReservations(sem)
 	}
-	if sem.shares != nil {
-		maps.DeleteFunc(sem.shares.scarce, func(name string, _ bool) bool { return l.Budgets[name] == Budget{} })
+	if sem.tenants != nil {
+		maps.DeleteFunc(sem.tenants.scarce, func(name string, _ bool) bool { return l.Budgets[name] == Budget{} })
 	}
-	if l != old && !maps.EqualFunc(l.ShareBudgets, old.ShareBudgets, maps.Equal) {
+	if l != old && !maps.EqualFunc(l.TenantBudgets, old.TenantBudgets, maps.Equal) {
 		qs.budgets.ledger.Redefine()
-		qs.updateShareCandidates(sem)
+		qs.updateTenantCandidates(sem)
 	}
 }
 
@@ -109,8 +109,8 @@ func (sem *semaphore) firstCandidate() *request {
 
 // candidatesInTurn returns the candidates in the order that applies now.
 func (sem *semaphore) candidatesInTurn() *candidateSet {
-	if sem.shares != nil && sem.shares.budgetShort {
-		return &sem.shares.byTag
+	if sem.tenants != nil && sem.tenants.budgetShort {
+		return &sem.tenants.byTag
 	}
 	return &sem.queue.candidates
 }
@@ -121,19 +121,19 @@ func (sem *semaphore) predecessor(r *request) *request {
 	if r.isWeightless() {
 		return nil
 	}
-	if sem.shares == nil {
+	if sem.tenants == nil {
 		return sem.queue.candidates.firstInTheWay(sem, r.waiter.entry, sem.added.bondsOf(r))
 	}
-	if first := sem.predecessorInShare(r); first != nil {
+	if first := sem.predecessorInTenant(r); first != nil {
 		return first
 	}
 	if sem.firstCandidate() == r {
 		return nil
 	}
-	sh := sem.shares.of(r.lease.Permits[0].Share)
-	e := sem.shares.candidateEntry(sh, r)
-	if sem.shares.budgetShort {
-		e.rank = r.waiter.passedAt.lower(sem.shares.startTag(sh))
+	sh := sem.tenants.of(r.lease.Permits[0].Tenant)
+	e := sem.tenants.candidateEntry(sh, r)
+	if sem.tenants.budgetShort {
+		e.rank = r.waiter.passedAt.lower(sem.tenants.startTag(sh))
 	}
 	if first := sem.candidatesInTurn().firstInTheWay(sem, outOfTurnFirst(e), sem.added.bondsOf(r)); first != r {
 		return first

@@ -26,7 +26,7 @@ func (p position) isOutdatedBy(now position) bool {
 // positionOf returns the position of r in the queue of sem.
 func (sem *semaphore) positionOf(r *request) position {
 	ahead := sem.ahead(r)
-	if sem.shares == nil {
+	if sem.tenants == nil {
 		return position{ahead, ahead}
 	}
 	return position{ahead, countBefore(sem.queue.present, r.waiter.entry)}
@@ -34,10 +34,10 @@ func (sem *semaphore) positionOf(r *request) position {
 
 // ahead counts the waiters before r. If the semaphore has shares, it counts only within the share of r.
 func (sem *semaphore) ahead(r *request) (n int) {
-	if sem.shares == nil {
+	if sem.tenants == nil {
 		return countBefore(sem.queue.present, r.waiter.entry)
 	}
-	for sub := range sem.shares.of(r.lease.Permits[0].Share).subqueues {
+	for sub := range sem.tenants.of(r.lease.Permits[0].Tenant).subqueues {
 		n += countBefore(sub.requestSet, r.waiter.entry)
 	}
 	return n
@@ -127,12 +127,12 @@ func (sem *semaphore) nextPositionUpdate() time.Duration {
 func (sem *semaphore) countPassed(r *request) position {
 	total := sem.queue.update.passed.next(sem.positionsSentAt)
 	switch {
-	case sem.shares == nil:
+	case sem.tenants == nil:
 		return position{total, total}
 	case r.state == stateDeferred: // r waits for revoked leases, outside the subqueue of its share.
 		return position{sem.ahead(r), total}
 	}
-	return position{r.waiter.subqueue.share.passed.next(sem.positionsSentAt), total}
+	return position{r.waiter.subqueue.tenant.passed.next(sem.positionsSentAt), total}
 }
 
 // Waiters are also told when the cause of their wait has changed. Say the first waiter of a

@@ -59,18 +59,18 @@ import (
 
 // resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
 type resource struct {
-	kind          resourceKind
-	budget, share string
+	kind           resourceKind
+	budget, tenant string
 }
 
 type resourceKind uint8
 
 const (
-	resourcePermits      resourceKind = iota // the semaphore's permits
-	resourceBudget                           // a budget that is common to all shares
-	resourceShareBudget                      // a budget of one share
-	resourceSharePermits                     // the room under the cap of one share
-	resourceAddedPermits                     // the permits under an added limit
+	resourcePermits       resourceKind = iota // the semaphore's permits
+	resourceBudget                            // a budget that is common to all shares
+	resourceTenantBudget                      // a budget of one share
+	resourceTenantPermits                     // the room under the cap of one share
+	resourceAddedPermits                      // the permits under an added limit
 )
 
 // reservation keeps a resource for a waiter. It has no amount: room and payableAt look up the waiter's weight or cost.
@@ -129,7 +129,7 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 	}
 	// The share that has reserved a common resource was next in turn, so the age of r does not matter.
 	common := res.isOfPermits() || res.kind == resourceBudget
-	if sem.shares != nil && common && !r.promoted() {
+	if sem.tenants != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
 			return first.r
 		}
@@ -373,7 +373,7 @@ func (sem *semaphore) appendCostReservations(
 // those requests would otherwise hold up the queue for the duration PlaceKept.
 //
 // r reserves the budgets of its share, and the common resources only if it is the first candidate, or would be
-// recalled while its place is kept (queues_share_step_aside.go). A request for one permit of one semaphore reserves no
+// recalled while its place is kept (queues_tenant_step_aside.go). A request for one permit of one semaphore reserves no
 // permit, since the next one that gets free is enough for it.
 func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation) {
 	sem := r.blockedAt()
@@ -382,10 +382,10 @@ func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation)
 	}
 	p := r.permits(sem)
 	const firm = false
-	reservations = qs.shareBudgetReservations(sem, r, firm)
+	reservations = qs.tenantBudgetReservations(sem, r, firm)
 	recalledSoon := r.waiter.standsAside && sem.quotasReadyAt(r) <= qs.now+PlaceKept
 	isFirst := sem.firstCandidate() == r || recalledSoon
-	if !isFirst && (sem.closedBy(r, 0) == 0 || sem.predecessor(r) != nil || qs.shareBlocks(sem, r)) {
+	if !isFirst && (sem.closedBy(r, 0) == 0 || sem.predecessor(r) != nil || qs.tenantBlocks(sem, r)) {
 		return reservations
 	}
 	due, _ := sem.budgetsReadyAt(r)
@@ -400,7 +400,7 @@ func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation)
 		}
 	}
 	return slices.DeleteFunc(reservations, func(res reservation) bool {
-		mayReserve := isFirst || res.kind == resourceShareBudget || res.isOfAddition()
+		mayReserve := isFirst || res.kind == resourceTenantBudget || res.isOfAddition()
 		return !mayReserve || sem.reservedInEarlierTurn(res, r)
 	})
 }
@@ -409,7 +409,7 @@ func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation)
 // comes before that of r (rule 4). If r reserved it too, two callers that sleep between their calls would each find it
 // reserved for the other, forever.
 func (sem *semaphore) reservedInEarlierTurn(res reservation, r *request) bool {
-	if sem.shares == nil || res.kind == resourceShareBudget {
+	if sem.tenants == nil || res.kind == resourceTenantBudget {
 		return false
 	}
 	other := sem.priorReserver(res.resource, r)
@@ -451,12 +451,12 @@ func (qs *queues) promotedReservations(r *request) (reservations []reservation) 
 	}
 	const firm = true
 	keptUntil := r.waiter.timeout.at
-	if sem := r.semaphores[0]; sem.shares != nil {
-		reservations = qs.shareBudgetReservations(sem, r, firm)
-		own := resource{kind: resourceSharePermits, share: r.permits(sem).Share}
+	if sem := r.semaphores[0]; sem.tenants != nil {
+		reservations = qs.tenantBudgetReservations(sem, r, firm)
+		own := resource{kind: resourceTenantPermits, tenant: r.permits(sem).Tenant}
 		reservations = append(reservations, reservation{sem: sem, resource: own})
-		ready, _ := qs.shareBudgetsReadyAt(sem, r)
-		if ready > keptUntil || sem.exceedsShareCap(r) {
+		ready, _ := qs.tenantBudgetsReadyAt(sem, r)
+		if ready > keptUntil || sem.exceedsTenantCap(r) {
 			return reservations
 		}
 	}
@@ -474,11 +474,11 @@ func (qs *queues) promotedReservations(r *request) (reservations []reservation) 
 	return reservations
 }
 
-// shareBudgetReservations returns a reservation for each budget of the share of r.
-func (qs *queues) shareBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
-	share := r.permits(sem).Share
-	for b := range qs.budgets.shareBalance(sem, share).Buckets {
-		res := resource{kind: resourceShareBudget, budget: b.Name(), share: share}
+// tenantBudgetReservations returns a reservation for each budget of the share of r.
+func (qs *queues) tenantBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
+	tenant := r.permits(sem).Tenant
+	for b := range qs.budgets.tenantBalance(sem, tenant).Buckets {
+		res := resource{kind: resourceTenantBudget, budget: b.Name(), tenant: tenant}
 		reservations = append(reservations, reservation{sem: sem, resource: res, firm: firm})
 	}
 	return reservations
@@ -500,8 +500,8 @@ func (qs *queues) setReservations(r *request, reservations []reservation) {
 	}
 	for _, sem := range r.semaphores {
 		qs.markPending(sem)
-		if sem.shares != nil {
-			qs.updateCandidate(&sem.shares.open(r.permits(sem).Share).subqueue)
+		if sem.tenants != nil {
+			qs.updateCandidate(&sem.tenants.open(r.permits(sem).Tenant).subqueue)
 		}
 	}
 	// If r has given up reserved permits, a younger request may no longer fall under rule 6. That request must reserve
@@ -525,7 +525,7 @@ func (qs *queues) reviseReservations(sem *semaphore) {
 		qs.reserve(e.r)
 		return true
 	})
-	if sem.shares != nil { // A request for a semaphore with shares names no other semaphore.
+	if sem.tenants != nil { // A request for a semaphore with shares names no other semaphore.
 		return
 	}
 	for _, sub := range sem.queue.subqueues.Values() {

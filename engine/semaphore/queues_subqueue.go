@@ -28,14 +28,14 @@ type subqueue struct {
 	name string
 	// total is what the waiters ask for together, which forecasts need.
 	total total
-	// share is nil without ShareBy.
-	share *share
+	// tenant is nil without ShareBy.
+	tenant *tenant
 	// bonds and byTag are set only with a share. byTag is the entry of the candidate in shares.byTag.
 	bonds bonds
 	byTag entry
-	// behind is an earlier waiter of the same share that keeps the head from being a candidate. See waitBehindOwnShare.
+	// behind is an earlier waiter of the same share that keeps the head from being a candidate. See waitBehindOwnTenant.
 	behind *request
-	// candidate is zero while the subqueue is empty or in a bundle, or while refreshShare holds its head back.
+	// candidate is zero while the subqueue is empty or in a bundle, or while refreshTenant holds its head back.
 	candidate candidate
 	// bundle is the bundle that the subqueue belongs to, or nil.
 	bundle *bundle
@@ -62,19 +62,19 @@ func (qs *queues) subqueueOf(r *request) *subqueue {
 	if r.waiter.subqueue != nil {
 		return r.waiter.subqueue
 	}
-	if shares := r.semaphores[0].shares; shares != nil {
-		return shares.of(r.lease.Permits[0].Share).subqueueFor(shares.sem.added.bondsOf(r))
+	if tenants := r.semaphores[0].tenants; tenants != nil {
+		return tenants.of(r.lease.Permits[0].Tenant).subqueueFor(tenants.sem.added.bondsOf(r))
 	}
 	return qs.subqueues[subqueueName(r.lease.semaphoreNames())+r.bondsSuffix()]
 }
 
 // openSubqueue returns the subqueue for r, and creates it if there is none.
 func (qs *queues) openSubqueue(r *request) *subqueue {
-	if shares := r.semaphores[0].shares; shares != nil { // A request for a semaphore with shares names no other.
-		sh, b := shares.open(r.lease.Permits[0].Share), shares.sem.added.bondsOf(r)
+	if tenants := r.semaphores[0].tenants; tenants != nil { // A request for a semaphore with shares names no other.
+		sh, b := tenants.open(r.lease.Permits[0].Tenant), tenants.sem.added.bondsOf(r)
 		if sh.subqueueFor(b) == nil {
 			name := sh.subqueue.name + b.suffix()
-			sh.bound = append(sh.bound, &subqueue{requestSet: newRequestSet(), name: name, share: sh, bonds: b})
+			sh.bound = append(sh.bound, &subqueue{requestSet: newRequestSet(), name: name, tenant: sh, bonds: b})
 		}
 		return sh.subqueueFor(b)
 	}
@@ -100,7 +100,7 @@ func (qs *queues) enterSubqueue(r *request) {
 }
 
 // leaveSubqueue undoes enterSubqueue. If r stands aside, which lets other tenants spend a quota that is too low for r
-// (queues_share_step_aside.go), that ends too.
+// (queues_tenant_step_aside.go), that ends too.
 func (qs *queues) leaveSubqueue(r *request) {
 	sub := r.waiter.subqueue
 	r.waiter.subqueue = nil
@@ -113,7 +113,7 @@ func (qs *queues) leaveSubqueue(r *request) {
 		for _, sem := range r.semaphores {
 			sem.queue.subqueues.Delete(sub.name)
 		}
-		if sub.share == nil {
+		if sub.tenant == nil {
 			delete(qs.subqueues, sub.name)
 		}
 	}
@@ -124,8 +124,8 @@ func (qs *queues) leaveSubqueue(r *request) {
 // updateCandidate makes the head of a subqueue a candidate at the semaphore that it waits for, by itself or through a
 // bundle. Call it after any change of the subqueue or its share.
 func (qs *queues) updateCandidate(sub *subqueue) {
-	if sub.share != nil {
-		qs.refreshShare(sub.share)
+	if sub.tenant != nil {
+		qs.refreshTenant(sub.tenant)
 		return
 	}
 	head, _ := sub.Min()

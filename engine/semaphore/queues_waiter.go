@@ -140,7 +140,7 @@ type queue struct {
 	subqueues btree.Map[string, *subqueue]
 	// candidates has the heads that wait for this semaphore. See firstCandidate for their order.
 	candidates candidateSet
-	// aside has the requests that let other shares spend the rest of a quota (queues_share_step_aside.go).
+	// aside has the requests that let other shares spend the rest of a quota (queues_tenant_step_aside.go).
 	aside []*request
 
 	// reservations says who has reserved this semaphore's permits and budgets.

@@ -27,7 +27,7 @@ type leaseRecord struct {
 	Final   bool            `json:"l,omitempty"`
 	Kept    bool            `json:"q,omitempty"`
 	Policy  Version         `json:"v,omitzero"`
-	Share   string          `json:"w,omitempty"`
+	Tenant  string          `json:"w,omitempty"`
 	Group   string          `json:"s,omitempty"`
 	// Arrival is stored only with Group.
 	Arrival time.Duration `json:"j,omitempty"`
@@ -75,9 +75,9 @@ type permitsRecord struct {
 
 	SlotNames []string         `json:"m,omitempty"`
 	Cost      map[string]int64 `json:"o,omitempty"`
-	// Share is empty for the first semaphore, whose share is in leaseRecord.Share.
-	Share string     `json:"h,omitempty"`
-	Note  PolicyNote `json:"p,omitzero"`
+	// Tenant is empty for the first semaphore, whose share is in leaseRecord.Tenant.
+	Tenant string     `json:"h,omitempty"`
+	Note   PolicyNote `json:"p,omitzero"`
 
 	Unpaid map[string]int64 `json:"u,omitempty"`
 	// Uncounted is missing in the records of release 0.22, whose permits therefore count against an added limit.
@@ -153,7 +153,7 @@ func (record *leaseRecord) set(r *request) {
 			Slots:     p.Slots,
 			SlotNames: p.SlotNames,
 			Cost:      p.Cost,
-			Share:     p.Share,
+			Tenant:    p.Tenant,
 			Note:      p.Note,
 			Unpaid:    p.Unpaid,
 			Uncounted: p.Uncounted,
@@ -163,8 +163,8 @@ func (record *leaseRecord) set(r *request) {
 		}
 		permits = append(permits, stored)
 	}
-	record.Share = permits[0].Share
-	permits[0].Share = ""
+	record.Tenant = permits[0].Tenant
+	permits[0].Tenant = ""
 	record.Permits = permits
 }
 
@@ -259,7 +259,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 	r.awaitsUsage = record.AwaitsUsage
 	r.grantDate = record.Date
 	r.promisedEnd = record.PromisedEnd
-	record.Permits[0].Share = record.Share
+	record.Permits[0].Tenant = record.Tenant
 	r.exclusiveKey = exclusiveKey{on: record.Exclusive, disconnected: record.Disconnected}
 	r.semaphores = make([]*semaphore, len(record.Permits))
 	for i, p := range record.Permits {
@@ -270,7 +270,7 @@ func (r *request) restoreLease(record *leaseRecord) {
 			Slots:     p.Slots,
 			SlotNames: p.SlotNames,
 			Cost:      p.Cost,
-			Share:     p.Share,
+			Tenant:    p.Tenant,
 			Note:      p.Note,
 			Unpaid:    p.Unpaid,
 			Uncounted: p.Uncounted,

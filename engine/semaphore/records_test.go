@@ -112,7 +112,7 @@ func TestEveryFieldOfALeaseRecordIsLoadedAndWrittenAgain(t *testing.T) {
 	loaded.r.group = &group{name: loaded.group}
 	loaded.r.state = stateHeld // An ended lease would not store its group.
 	want := filled[leaseRecord](t)
-	want.Permits[0].Share = "" // It is stored in leaseRecord.Share.
+	want.Permits[0].Tenant = "" // It is stored in leaseRecord.Tenant.
 	if diff := cmp.Diff(want, storedRecord(t, loaded.r)); diff != "" {
 		t.Errorf("records_lease.go drops a field of leaseRecord (-want +got):\n%s", diff)
 	}

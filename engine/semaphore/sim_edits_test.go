@@ -19,14 +19,14 @@ var edits = []func(d, from *Definition){
 	func(d, from *Definition) { d.HoldMax = from.HoldMax },
 	func(d, from *Definition) { d.ObserveOnly = from.ObserveOnly },
 	func(d, from *Definition) { d.ShareBy = from.ShareBy },
-	func(d, from *Definition) { d.ShareMax = from.ShareMax },
-	func(d, from *Definition) { d.Limits.ShareOverrides = from.Limits.ShareOverrides },
+	func(d, from *Definition) { d.TenantMax = from.TenantMax },
+	func(d, from *Definition) { d.Limits.TenantOverrides = from.Limits.TenantOverrides },
 	func(d, from *Definition) { d.Limits.DisabledSlots = from.Limits.DisabledSlots },
 	func(d, from *Definition) { d.Limit, d.Limits.Slots = from.Limit, from.Limits.Slots },
 	func(d, from *Definition) { copyEntry(&d.Limits.Budgets, from.Limits.Budgets, "tokens") },
 	func(d, from *Definition) { copyEntry(&d.Limits.Budgets, from.Limits.Budgets, "second") },
-	func(d, from *Definition) { copyEntry(&d.Limits.ShareBudgets, from.Limits.ShareBudgets, "*") },
-	func(d, from *Definition) { copyEntry(&d.Limits.ShareBudgets, from.Limits.ShareBudgets, "1") },
+	func(d, from *Definition) { copyEntry(&d.Limits.TenantBudgets, from.Limits.TenantBudgets, "*") },
+	func(d, from *Definition) { copyEntry(&d.Limits.TenantBudgets, from.Limits.TenantBudgets, "1") },
 }
 
 func resize(d, from *Definition) { d.Limit = from.Limit }

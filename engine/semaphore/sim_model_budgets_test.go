@@ -226,9 +226,9 @@ func (b *book) define(d Definition, date int64) {
 	}
 	open("", d.LimitsOrNone().Budgets)
 	for _, tenant := range tenantNames {
-		own, named := d.LimitsOrNone().ShareBudgets[tenant]
+		own, named := d.LimitsOrNone().TenantBudgets[tenant]
 		if !named {
-			own = d.LimitsOrNone().ShareBudgets["*"]
+			own = d.LimitsOrNone().TenantBudgets["*"]
 		}
 		open(tenant, own)
 	}

@@ -111,8 +111,8 @@ func (b *book) closed() bool { return b.Paused || len(b.LimitsOrNone().DisabledS
 // observes reports whether the semaphore would grant r beyond its limits, and only mark the lease as OverLimit.
 func (b *book) observes(r *modelRequest) bool { return b.ObserveOnly && !r.AllFree }
 
-func (b *book) shareLimit(tenant string) int {
-	return cmp.Or(b.LimitsOrNone().ShareOverrides[tenant], b.ShareMax, LimitMax)
+func (b *book) tenantLimit(tenant string) int {
+	return cmp.Or(b.LimitsOrNone().TenantOverrides[tenant], b.TenantMax, LimitMax)
 }
 
 // logStep adds a line to what a failure prints.
@@ -258,7 +258,7 @@ func (m *model) withholds(l *modelLease) bool {
 // pauseEndFor returns when the pause after a loss of data is over for r.
 func (m *model) pauseEndFor(r *modelRequest) time.Duration {
 	hasLimit := func(_ Want, b *book) bool {
-		return !b.ObserveOnly && (b.Limit < LimitMax || b.ShareMax > 0 || len(b.LimitsOrNone().ShareOverrides) > 0)
+		return !b.ObserveOnly && (b.Limit < LimitMax || b.TenantMax > 0 || len(b.LimitsOrNone().TenantOverrides) > 0)
 	}
 	if m.now < m.floorEnd && m.anySemaphore(r, hasLimit) {
 		return max(m.recoveryPauseEnd, m.floorEnd)
@@ -358,7 +358,7 @@ func (m *model) taken(name string) (list []Permits) {
 	for _, l := range slices.AppendSeq(slices.Clone(m.cooling), maps.Values(m.held)) {
 		for _, p := range l.Permits {
 			if p.Semaphore == name {
-				p.Share = l.request.tenant()
+				p.Tenant = l.request.tenant()
 				list = append(list, p)
 			}
 		}
@@ -367,21 +367,21 @@ func (m *model) taken(name string) (list []Permits) {
 }
 
 // freePermits returns how many permits are free by the limit, and how many a tenant may still have.
-func (m *model) freePermits(b *book, tenant string) (all, share int) {
-	all, share = b.Limit, b.shareLimit(tenant)
+func (m *model) freePermits(b *book, tenant string) (all, ofTenant int) {
+	all, ofTenant = b.Limit, b.tenantLimit(tenant)
 	for _, p := range m.taken(b.name) {
 		all -= p.Weight
-		if p.Share == tenant {
-			share -= p.Weight
+		if p.Tenant == tenant {
+			ofTenant -= p.Weight
 		}
 	}
-	return all, share
+	return all, ofTenant
 }
 
 // unservable reports whether a request can never be served.
 func (m *model) unservable(r *modelRequest) bool {
-	hasShares := func(_ Want, b *book) bool { return b.ShareBy != "" }
-	if len(r.Wants) > 1 && m.anySemaphore(r, hasShares) {
+	hasTenants := func(_ Want, b *book) bool { return b.ShareBy != "" }
+	if len(r.Wants) > 1 && m.anySemaphore(r, hasTenants) {
 		return true
 	}
 	return m.anyEnforced(r, func(w Want, b *book) bool {
@@ -392,7 +392,7 @@ func (m *model) unservable(r *modelRequest) bool {
 		}
 		// While all slots are disabled, requests wait as in a pause.
 		enabled := cmp.Or(b.Limit-len(b.LimitsOrNone().DisabledSlots), b.Limit)
-		return w.Permits > min(enabled, b.shareLimit(r.tenant()))
+		return w.Permits > min(enabled, b.tenantLimit(r.tenant()))
 	})
 }
 
@@ -415,8 +415,8 @@ func (m *model) mayLackTokens(r *modelRequest) bool {
 // fits reports whether r is surely within all limits. It assumes the worst case, that all disabled slots are free ones.
 func (m *model) fits(r *modelRequest) bool {
 	return !m.mayLackTokens(r) && !m.anySemaphore(r, func(w Want, b *book) bool {
-		all, share := m.freePermits(b, r.tenant())
-		room := min(all-len(b.LimitsOrNone().DisabledSlots), share)
+		all, ofTenant := m.freePermits(b, r.tenant())
+		room := min(all-len(b.LimitsOrNone().DisabledSlots), ofTenant)
 		return b.closed() || (!b.observes(r) && w.Permits > room)
 	})
 }
@@ -565,14 +565,14 @@ func (m *model) inheritable(r *modelRequest, b *book) (most int) {
 // checkOverLimit checks permits that an observing semaphore has granted beyond its limits. A limit must really be
 // exceeded, nothing may be charged, and no other lease may have the slots.
 func (m *model) checkOverLimit(b *book, r *modelRequest, p Permits) {
-	all, share := m.freePermits(b, r.tenant())
+	all, ofTenant := m.freePermits(b, r.tenant())
 	_, unpaid := b.blockedByBudget(r, false /* ownOnly */)
 	overlaps := slices.ContainsFunc(m.taken(b.name), func(other Permits) bool {
 		return other.Slots.Overlaps(p.Slots)
 	})
-	if p.Weight <= min(all, share) && !unpaid {
+	if p.Weight <= min(all, ofTenant) && !unpaid {
 		m.Fatalf("%v got %+v over the limit of %+v, want it within: %d are free, and %d for the tenant",
-			r, p, b.Definition, all, share)
+			r, p, b.Definition, all, ofTenant)
 	}
 	if b.closed() {
 		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
@@ -593,8 +593,8 @@ func (m *model) checkPermits(b *book, r *modelRequest, p Permits) {
 	if b.closed() {
 		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
 	}
-	if all, share := m.freePermits(b, r.tenant()); p.Weight > min(all, share) {
-		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant", r, p.Weight, b.name, all, share)
+	if all, ofTenant := m.freePermits(b, r.tenant()); p.Weight > min(all, ofTenant) {
+		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant", r, p.Weight, b.name, all, ofTenant)
 	}
 	m.checkSlots(b, r, p)
 }
@@ -705,7 +705,7 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	b.unsweptUntil = 0
 	s, taken := sem.Status, map[string]int{}
 	for _, p := range m.taken(b.name) {
-		taken[p.Share] += p.Weight
+		taken[p.Tenant] += p.Weight
 	}
 	free, _ := m.freePermits(b, "")
 	if s.InUse+s.Cooling != b.Limit-free {
@@ -723,7 +723,7 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	}
 	detail := cmp.Or(s.Detail, &Detail{})
 	m.checkBalances(b, "", detail.Budgets)
-	for _, sh := range detail.Shares {
+	for _, sh := range detail.Tenants {
 		if sh.Permits != taken[sh.Name] {
 			m.Fatalf("%s shows the share %+v, which has %d permits", b.name, sh, taken[sh.Name])
 		}

@@ -456,7 +456,7 @@ func (g *generator) inspectBook(b *book) {
 // refill fills budgets of a name or of its template.
 func (g *generator) refill() {
 	b := g.drawBook()
-	which := Refill{Budget: pick(g.random, "", "", "tokens", "own"), Share: pick(g.random, "", "", "1")}
+	which := Refill{Budget: pick(g.random, "", "", "tokens", "own"), Tenant: pick(g.random, "", "", "1")}
 	g.applyPendingTemplate(b)
 	filled, ahead := []*book{b}, g.state.CalendarAhead(g.now) > 0
 	var err error
@@ -479,8 +479,8 @@ func (g *generator) refill() {
 	for _, b := range filled {
 		for name, a := range b.accounts {
 			budgetMatches := which.Budget == "" || which.Budget == name.budget
-			shareMatches := which.Share == "" || which.Share == name.tenant
-			if budgetMatches && shareMatches {
+			tenantMatches := which.Tenant == "" || which.Tenant == name.tenant
+			if budgetMatches && tenantMatches {
 				a.fill()
 			}
 		}
@@ -493,7 +493,7 @@ func (g *generator) topUp() {
 	b := g.drawBook()
 	own := accountName{tenant: pick(g.random, tenantNames...), budget: "own"}
 	name := pick(g.random, accountName{budget: "tokens"}, accountName{budget: "second"}, own)
-	t := TopUp{Budget: name.budget, Share: name.tenant, Amount: pick[int64](g.random, 1, 8, 100, -5, -100)}
+	t := TopUp{Budget: name.budget, Tenant: name.tenant, Amount: pick[int64](g.random, 1, 8, 100, -5, -100)}
 	g.applyPendingTemplate(b)
 	g.logStep("top up %s %+v", b.name, t)
 	result, err := g.state.TopUp(g.now, b.name, t)

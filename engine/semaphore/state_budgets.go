@@ -16,14 +16,14 @@ import (
 // A share's name can be any text. A name that is too long or has control characters is stored and listed as its hash.
 // So an operator may also name a share by that hash.
 
-// ShareBalance is what a share has left of its own budgets. In the result of TemplateBalances, it is what one semaphore
+// TenantBalance is what a share has left of its own budgets. In the result of TemplateBalances, it is what one semaphore
 // has left of its common budgets.
-type ShareBalance struct {
+type TenantBalance struct {
 	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Share.
 	Semaphore string
-	// Share is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its
+	// Tenant is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its
 	// SHA-256 in hexadecimal, and Hashed is set.
-	Share  string
+	Tenant string
 	Hashed bool
 	// Cursor can be passed as BalanceFilter.After, to continue the list after this entry. It is never empty.
 	Cursor string
@@ -32,7 +32,7 @@ type ShareBalance struct {
 }
 
 // Left returns the smallest fraction of a full budget that the share has left. It is at most 1, and negative in debt.
-func (b ShareBalance) Left() float64 {
+func (b TenantBalance) Left() float64 {
 	left := 1.0
 	for _, status := range b.Budgets {
 		left = min(left, float64(status.Balance)/float64(status.Capacity()))
@@ -42,31 +42,31 @@ func (b ShareBalance) Left() float64 {
 
 // BalanceFilter says which balances of shares to list. The zero value matches all.
 type BalanceFilter struct {
-	Share  string // Share selects one share, even if it has spent nothing. The other fields are then ignored.
+	Tenant string // Tenant selects one share, even if it has spent nothing. The other fields are then ignored.
 	Prefix string // Prefix selects the names that begin with it.
 	After  string // After is the Cursor behind which the list begins.
 }
 
-// ShareBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
+// TenantBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
 // a balance from its first charge until its budgets are full again. A call takes no longer if there are many more
 // shares than count. The error is ErrUnknownSemaphore.
-func (s *State) ShareBalances(
+func (s *State) TenantBalances(
 	now time.Duration, name string, f BalanceFilter, count int,
-) (list []ShareBalance, err error) {
+) (list []TenantBalance, err error) {
 	s.Expire(now)
 	sem, _ := s.findOrPreview(name)
 	if sem == nil {
 		return nil, unknownSemaphore(name)
 	}
-	add := func(entry ShareBalance, balance *budget.Balance) {
+	add := func(entry TenantBalance, balance *budget.Balance) {
 		entry.Budgets = s.budgets.statusOf(balance)
 		list = append(list, entry)
 	}
-	if f.Share != "" {
-		add(ShareBalance{Share: f.Share, Cursor: f.Share}, s.budgets.listedShareBalance(sem, f.Share))
+	if f.Tenant != "" {
+		add(TenantBalance{Tenant: f.Tenant, Cursor: f.Tenant}, s.budgets.listedTenantBalance(sem, f.Tenant))
 		return list, nil
 	}
-	prefix := shareKey(name, "")
+	prefix := tenantKey(name, "")
 	from := ""
 	if f.After != "" {
 		from = prefix + f.After + "\x00" // This is the lowest possible key after the cursor.
@@ -75,11 +75,11 @@ func (s *State) ShareBalances(
 		if len(list) >= count {
 			break
 		}
-		share := key[len(prefix):]
+		tenant := key[len(prefix):]
 		// A cursor must not be empty, so the share "" gets "\x01", which sorts before all other names.
-		entry := ShareBalance{Cursor: max(share, "\x01")}
-		entry.Share, entry.Hashed = strings.CutPrefix(share, shareSeparator) // A second separator marks a hash.
-		rules := s.budgets.rulesAt(sem, sem.def.BudgetsOf(share))
+		entry := TenantBalance{Cursor: max(tenant, "\x01")}
+		entry.Tenant, entry.Hashed = strings.CutPrefix(tenant, tenantSeparator) // A second separator marks a hash.
+		rules := s.budgets.rulesAt(sem, sem.def.BudgetsOf(tenant))
 		add(entry, s.budgets.ledger.Open(key, rules))
 	}
 	return list, nil
@@ -91,7 +91,7 @@ func (s *State) ShareBalances(
 // The caller must skip the entries without Budgets. Those are semaphores whose budgets are full and not topped up, or
 // that do not belong to the template. They are listed so that count bounds the work of a call. A declared semaphore
 // belongs to the template that it would follow otherwise.
-func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []ShareBalance, err error) {
+func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []TenantBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (s *State) TemplateBalances(now time.Duration, pattern, after string, count
 	prefix := prefixOf(pattern)
 	name := s.catalog.nextName(prefix, after)
 	for ; name != "" && len(list) < count; name = s.catalog.nextName(prefix, name) {
-		entry := ShareBalance{Semaphore: name, Cursor: name}
+		entry := TenantBalance{Semaphore: name, Cursor: name}
 		if t := s.catalog.templates.match(name); t != nil && t.Pattern == pattern {
 			entry.Budgets = s.budgets.statusOf(s.commonBalance(name))
 		}

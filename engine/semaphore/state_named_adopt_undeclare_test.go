@@ -100,7 +100,7 @@ func TestUndeclareIgnoresTheConditionIfAbsent(t *testing.T) {
 func TestAnAdoptionDropsTheBalancesOfAllTenantsImmediately(t *testing.T) {
 	w := newWorkload(t)
 	perTenant := map[string]map[string]Budget{"*": {rateBudget: perDay(1)}}
-	w.define("d*", Definition{Limit: 5, ObserveOnly: true, ShareBy: "user", Limits: &Limits{ShareBudgets: perTenant}})
+	w.define("d*", Definition{Limit: 5, ObserveOnly: true, ShareBy: "user", Limits: &Limits{TenantBudgets: perTenant}})
 	w.consumeAt("db", "holder", 0, asLease)
 	for i := range 1000 {
 		w.consumeAt("db", fmt.Sprint("tenant", i), 0)

@@ -46,7 +46,7 @@ func (s *State) peekOrRefill(a *Acquire) (needsPolicy bool) {
 			return false
 		}
 		semaphores[i] = sem
-		permits[i].Share = shareName(&sem.def, &a.Holder, a.Attributes)
+		permits[i].Tenant = tenantName(&sem.def, &a.Holder, a.Attributes)
 	}
 	if !a.Weighed && slices.ContainsFunc(semaphores, (*semaphore).hasPolicyOrShadow) {
 		return true
@@ -83,7 +83,7 @@ func (s *State) peekOrRefill(a *Acquire) (needsPolicy bool) {
 // checkPeekCost returns the error that a consume would get for the cost of a peek, whatever the balances are.
 func (s *State) checkPeekCost(a *Acquire, semaphores []*semaphore, permits []Permits) *Error {
 	for i, sem := range semaphores {
-		err := sem.checkAffordable(permits[i].Share, a.PeekCost, false /* allFree */)
+		err := sem.checkAffordable(permits[i].Tenant, a.PeekCost, false /* allFree */)
 		if err == nil && a.Rate != nil && sem.hasAddedRates() {
 			err = sem.checkBound(addedRates, 0 /* limit */, &permits[i], a.PeekCost)
 		}
@@ -136,10 +136,10 @@ func (s *State) refillRates(sem *semaphore, a *Acquire) (*semaphore, *Error) {
 	s.noteNewBudgets(sem)
 	s.changes.markUsageDirty(sem)
 	fill(&sem.budgets, sem.def.LimitsOrNone().Budgets)
-	for key, balance := range s.budgets.ledger.Range(shareKey(sem.name, ""), "") {
+	for key, balance := range s.budgets.ledger.Range(tenantKey(sem.name, ""), "") {
 		fill(balance, s.catalog.rulesOfKey(key).Budgets)
 	}
-	s.queues.updateShareCandidates(sem)
+	s.queues.updateTenantCandidates(sem)
 	s.queues.balanceChanged(sem)
 	if s.onRefill != nil {
 		s.onRefill(s.describe(sem), a.Holder, *a.Operator)

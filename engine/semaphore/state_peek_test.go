@@ -63,8 +63,8 @@ func TestAnOperatorsRefillInAConsumeFillsEachRateOfEachTenant(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
 	w.define("api", Definition{Limit: LimitMax, ShareBy: "tenant", Limits: &Limits{
-		Budgets:      map[string]Budget{"a": perHour(10, "requests"), "b": perHour(20, "requests")},
-		ShareBudgets: map[string]map[string]Budget{"*": {"c": perHour(3, "requests"), "d": perHour(4, "requests")}},
+		Budgets:       map[string]Budget{"a": perHour(10, "requests"), "b": perHour(20, "requests")},
+		TenantBudgets: map[string]map[string]Budget{"*": {"c": perHour(3, "requests"), "d": perHour(4, "requests")}},
 	}})
 	tenants := []map[string]string{{"tenant": "acme"}, {"tenant": "beta"}}
 	for _, tenant := range tenants {
@@ -110,16 +110,16 @@ func TestATenantHasSpentSomethingIfAnyOfTheRefilledBudgetsWasNotFull(t *testing.
 	}{{"a", "", false}, {"b", "", false}, {"b", "b", false}, {"b", "a", true}} {
 		w := newWorkload(t)
 		own := map[string]map[string]Budget{"*": {"a": perHour(10, ""), "b": perHour(10, "")}}
-		w.define("api", Definition{Limit: LimitMax, ShareBy: "tenant", Limits: &Limits{ShareBudgets: own}})
+		w.define("api", Definition{Limit: LimitMax, ShareBy: "tenant", Limits: &Limits{TenantBudgets: own}})
 		cost := map[string]int64{"a": 0, "b": 0}
 		cost[c.spent] = 5
 		w.consumeNow(Acquire{Cost: cost, Attributes: map[string]string{"tenant": "acme"}}, "api")
 
-		filled, err := w.state.Refill(w.now, "api", Refill{Share: "acme", Budget: c.refilled})
+		filled, err := w.state.Refill(w.now, "api", Refill{Tenant: "acme", Budget: c.refilled})
 
 		testenv.NoError(t, err)
-		if filled.ShareWasFull != c.wantFull {
-			t.Errorf("%+v: got ShareWasFull %v", c, filled.ShareWasFull)
+		if filled.TenantWasFull != c.wantFull {
+			t.Errorf("%+v: got ShareWasFull %v", c, filled.TenantWasFull)
 		}
 	}
 }

@@ -164,7 +164,7 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	if s.awaitsPolicy(&again, r.semaphores) {
 		return true
 	}
-	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Share) // The share has not had its turn after all.
+	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Tenant) // The share has not had its turn after all.
 	// The new request has the key of r, and may have its ID, so nothing of r may be kept for retries.
 	s.requests.freeKey(r)
 	reason := "the opening hours ended before its caller came back"

@@ -20,8 +20,8 @@ type WaiterInfo struct {
 	// StaysFor is how much longer the request waits unless its caller asks again. While a call is open, that is its
 	// whole Stay. It is 0 for a request without a Stay.
 	StaysFor time.Duration
-	// Share is set if the semaphore has ShareBy.
-	Share string
+	// Tenant is set if the semaphore has ShareBy.
+	Tenant string
 	// Cost is Acquire.Cost.
 	Cost map[string]int64
 	// NestedIn is Acquire.NestedIn.
@@ -74,7 +74,7 @@ func (s *State) describeWaiter(sem *semaphore, r *request) WaiterInfo {
 		Waited:    s.now - r.arrival,
 		Away:      r.state == statePlaceKept,
 		StaysFor:  r.waiter.stay,
-		Share:     r.permits(sem).Share,
+		Tenant:    r.permits(sem).Tenant,
 		Cost:      r.waiter.cost,
 		NestedIn:  r.waiter.nestedIn,
 		FirstID:   cmp.Or(r.firstID, r.id),
@@ -179,10 +179,10 @@ func (s *State) describeWaiterInDetail(sem *semaphore, r *request) WaiterDetail 
 	awaited, short := s.queues.awaitedResource(sem, r)
 	if !awaited.isOfPermits() {
 		w.Short = short.Status(s.now)
-		w.OwnBudget = awaited.kind == resourceShareBudget
+		w.OwnBudget = awaited.kind == resourceTenantBudget
 	}
-	if sem.exceedsShareCap(r) {
-		awaited = resource{kind: resourceSharePermits, share: w.Share}
+	if sem.exceedsTenantCap(r) {
+		awaited = resource{kind: resourceTenantPermits, tenant: w.Tenant}
 	}
 	if older := sem.priorReserver(awaited, r); older != nil {
 		w.ReservedFor = older.id

@@ -163,21 +163,21 @@ func (s *State) DeleteTemplate(now time.Duration, pattern string, c Condition) e
 func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.changes.set(templatePrefix+pattern, record)
 	s.catalog.beginSweep()
-	s.resetShareBalances(pattern, before)
+	s.resetTenantBalances(pattern, before)
 	s.budgets.ledger.Redefine()
 	s.Expire(s.now)
 }
 
-// resetShareBalances drops the balances of shares wherever the change of a template alters ShareBy, say from tenant to
+// resetTenantBalances drops the balances of shares wherever the change of a template alters ShareBy, say from tenant to
 // user. The sweep cannot do that, because it visits only the semaphores in memory. An idle semaphore may have been
 // dropped, while its balances stay in the ledger. And a balance does not record the ShareBy under which it was made.
-func (s *State) resetShareBalances(pattern string, before *templates) {
+func (s *State) resetTenantBalances(pattern string, before *templates) {
 	if !mayChangeShareBy(pattern, before, &s.catalog.templates) {
 		return
 	}
 	for key := range s.budgets.ledger.Range(prefixOf(pattern), "") {
-		name, _, isOfShare := strings.Cut(key, shareSeparator)
-		if !isOfShare || before.shareBy(name) == s.catalog.templates.shareBy(name) {
+		name, _, isOfTenant := strings.Cut(key, tenantSeparator)
+		if !isOfTenant || before.shareBy(name) == s.catalog.templates.shareBy(name) {
 			continue
 		}
 		if sem, loaded := s.catalog.semaphores.Get(name); loaded {

@@ -13,16 +13,16 @@ import (
 // A workload (workload_test.go) drives a State in virtual time, and its clients are tenants that by default use api.
 // rate(amount, per, burst) defines a budget. w.do runs calls in the script language of script_test.go.
 
-// Put returns the balances of the first SharesListed tenants, which applies the edit to those. The sweep does the rest.
-func TestIdleSharesRefillAtTheNewRateFromTheEditOn(t *testing.T) {
+// Put returns the balances of the first TenantsListed tenants, which applies the edit to those. The sweep does the rest.
+func TestIdleTenantsRefillAtTheNewRateFromTheEditOn(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)
 	refill100TokensPer := func(period time.Duration) {
 		everyTenant := map[string]map[string]Budget{"*": rate(100, period, 0)}
-		w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{ShareBudgets: everyTenant}})
+		w.define("api", Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: everyTenant}})
 	}
 	refill100TokensPer(1000 * time.Hour)
-	for i := range 2 * SharesListed {
+	for i := range 2 * TenantsListed {
 		w.spend(client{name: fmt.Sprint(i), cost: 100})
 	}
 	unlistedTenant := client{name: "99"} // As text, it sorts last.

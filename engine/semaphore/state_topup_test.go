@@ -73,12 +73,12 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 			sent := invoice{
 				semaphore: pick(random, "db", "api/1"),
 				Budget:    pick(random, "quota", "monthly"),
-				Share:     pick(random, "", "acme"),
+				Tenant:    pick(random, "", "acme"),
 				Amount:    pick[int64](random, 5, 7, -5),
 				Key:       pick(random, "", "a", "b"),
 			}
 			_, wantRepeated := applied[sent]
-			hasBudget := (sent.semaphore != "db" || dbExists) && (sent.Share == "" || sent.Budget == "quota")
+			hasBudget := (sent.semaphore != "db" || dbExists) && (sent.Tenant == "" || sent.Budget == "quota")
 			before := w.balanceOf(sent.semaphore, sent.TopUp)
 
 			got, err := w.TopUp(w.now, sent.semaphore, sent.TopUp)
@@ -110,10 +110,10 @@ func TestSimulationOfTopUpKeys(t *testing.T) {
 // balanceOf returns the budget that a top-up names, or zero if there is none.
 func (w *scriptRunner) balanceOf(name string, t TopUp) BudgetStatus {
 	var budgets []BudgetStatus
-	if t.Share != "" {
-		shares, _ := w.ShareBalances(w.now, name, BalanceFilter{Share: t.Share}, 1)
-		for _, share := range shares {
-			budgets = share.Budgets
+	if t.Tenant != "" {
+		tenants, _ := w.TenantBalances(w.now, name, BalanceFilter{Tenant: t.Tenant}, 1)
+		for _, tenant := range tenants {
+			budgets = tenant.Budgets
 		}
 	} else if sem, err := w.Semaphore(w.now, name); err == nil {
 		budgets = sem.Status.Detail.Budgets
@@ -227,9 +227,9 @@ func TestATenantCanBeNamedByTheHashThatAListShows(t *testing.T) {
 			w.do(t, c.call)
 
 			got := map[string]int64{}
-			shares, _ := w.ShareBalances(w.now, "api/1", BalanceFilter{}, 10)
-			for _, share := range shares {
-				got[share.Share] = share.Budgets[0].Balance
+			tenants, _ := w.TenantBalances(w.now, "api/1", BalanceFilter{}, 10)
+			for _, tenant := range tenants {
+				got[tenant.Tenant] = tenant.Budgets[0].Balance
 			}
 			if diff := cmp.Diff(c.want, got); diff != "" {
 				t.Errorf("balances (-want +got):\n%s", diff)
@@ -242,10 +242,10 @@ func TestAKeyBelongsToATenantUnderItsNameAndItsHash(t *testing.T) {
 	t.Parallel()
 	w := newScriptRunner()
 	w.do(t, "put api share_by=tenant share_quota=10/day")
-	w.mustTopUp(t, "api", TopUp{Budget: "quota", Share: "acme\r", Amount: 5, Key: "k"})
+	w.mustTopUp(t, "api", TopUp{Budget: "quota", Tenant: "acme\r", Amount: 5, Key: "k"})
 	listed := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte("acme\r")))
 
-	got := w.mustTopUp(t, "api", TopUp{Budget: "quota", Share: listed, Amount: 5, Key: "k"})
+	got := w.mustTopUp(t, "api", TopUp{Budget: "quota", Tenant: listed, Amount: 5, Key: "k"})
 
 	if !got.Repeated {
 		t.Errorf("got %+v, want a repetition", got)
@@ -262,23 +262,23 @@ func TestAKeyBelongsToTheTenantThatItsTopUpHasReached(t *testing.T) {
 	const topUp = "topup api budget=quota amount=5 key=k tenant="
 	for name, c := range map[string]struct {
 		before       []string
-		share        string
+		tenant       string
 		wantRepeated bool
 	}{
 		"the name, after the hash has missed the tenant": {
-			before: []string{topUp + listed}, share: long, wantRepeated: false,
+			before: []string{topUp + listed}, tenant: long, wantRepeated: false,
 		},
 		"the name, after the hash has reached the tenant": {
-			before: []string{spend, topUp + listed}, share: long, wantRepeated: true,
+			before: []string{spend, topUp + listed}, tenant: long, wantRepeated: true,
 		},
 		"the hash again, when the tenant is no longer listed": {
-			before: []string{spend, topUp + listed, "after 48h"}, share: listed, wantRepeated: true,
+			before: []string{spend, topUp + listed, "after 48h"}, tenant: listed, wantRepeated: true,
 		},
 		"the hash again, when the tenant has become listed": {
-			before: []string{topUp + listed, spend}, share: listed, wantRepeated: true,
+			before: []string{topUp + listed, spend}, tenant: listed, wantRepeated: true,
 		},
 		"two real names that differ in the prefix": {
-			before: []string{topUp + listed}, share: strings.TrimPrefix(listed, "sha256:"), wantRepeated: false,
+			before: []string{topUp + listed}, tenant: strings.TrimPrefix(listed, "sha256:"), wantRepeated: false,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -286,7 +286,7 @@ func TestAKeyBelongsToTheTenantThatItsTopUpHasReached(t *testing.T) {
 			w.do(t, "put api share_by=tenant share_quota=10/day")
 			w.do(t, c.before...)
 
-			got := w.mustTopUp(t, "api", TopUp{Budget: "quota", Share: c.share, Amount: 5, Key: "k"})
+			got := w.mustTopUp(t, "api", TopUp{Budget: "quota", Tenant: c.tenant, Amount: 5, Key: "k"})
 
 			if got.Repeated != c.wantRepeated {
 				t.Errorf("got %+v, want a repetition: %t", got, c.wantRepeated)

@@ -78,11 +78,11 @@ func (s *State) correctCost(sem *semaphore, l *Lease, g budget.Grant, p *Permits
 	}
 	sem.budgets.Correct(&c, u.Backoff)
 	sem.addedBalance().Correct(&c, 0 /* backoff */)
-	s.budgets.shareBalance(sem, p.Share).Correct(&c, 0 /* backoff */)
+	s.budgets.tenantBalance(sem, p.Tenant).Correct(&c, 0 /* backoff */)
 	p.Cost = c.Cost
 	s.budgets.correctUnpaid(sem, p, u.Used, refund)
 	s.budgets.reportSpending(l, p, nil /* cost */, c.Uncharged)
-	s.queues.correctShare(sem, l, p, c.Charged)
+	s.queues.correctTenant(sem, l, p, c.Charged)
 	s.queues.updateReservations(sem) // After a refund, the first waiter must reserve before any other queue is served.
 	s.queues.markPending(sem)
 }
@@ -112,7 +112,7 @@ func hasSameBalances(a, b *Definition) bool {
 		return a.ShareBy == b.ShareBy
 	}
 	return a.ShareBy == b.ShareBy && sameNames(la.Budgets, lb.Budgets) &&
-		maps.EqualFunc(la.ShareBudgets, lb.ShareBudgets, sameNames)
+		maps.EqualFunc(la.TenantBudgets, lb.TenantBudgets, sameNames)
 }
 
 // mayReportLate reports whether the holder of r, whose lease ends now, may still be working and report usage later that
@@ -184,7 +184,7 @@ func (s *State) reportLateCost(l *Lease, p *Permits, counted map[string]int64) {
 	if len(difference) == 0 {
 		return
 	}
-	correction := Permits{Semaphore: p.Semaphore, Share: p.Share, Cost: difference}
+	correction := Permits{Semaphore: p.Semaphore, Tenant: p.Tenant, Cost: difference}
 	if p.Unpaid != nil {
 		correction.Cost, correction.Unpaid = nil, difference
 	}

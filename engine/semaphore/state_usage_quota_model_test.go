@@ -219,7 +219,7 @@ func (m *quotaModel) checkBalances(seed uint64) {
 	for owner, a := range m.accounts {
 		balance := &sem.budgets
 		if owner != "" {
-			balance = m.budgets.shareBalance(sem, owner)
+			balance = m.budgets.tenantBalance(sem, owner)
 		}
 		if got := m.budgets.statusOf(balance)[0].Balance; got != a.balance() {
 			m.t.Fatalf("seed %d: %q has %d, want %d (%+v) after:\n%s",

@@ -94,10 +94,10 @@ func (m *steadyMix) drawDefinition() Definition {
 	}
 	d.ShareBy = "tenant"
 	if m.uses("caps", 1) {
-		d.ShareMax = d.Limit / 2
+		d.TenantMax = d.Limit / 2
 	}
 	if m.uses("own budgets", 1) {
-		d.Limits.ShareBudgets = map[string]map[string]Budget{"*": rate(1, time.Second, 20)}
+		d.Limits.TenantBudgets = map[string]map[string]Budget{"*": rate(1, time.Second, 20)}
 	}
 	return d
 }
@@ -111,7 +111,7 @@ func (m *steadyMix) drawWants() string {
 	for _, i := range m.random.Perm(len(m.common))[:count] {
 		weight := 1
 		if d := m.definitions[m.common[i]]; d.Limit > 0 && m.uses("weights", 2) {
-			most := cmp.Or(d.ShareMax, d.EnabledSlots())
+			most := cmp.Or(d.TenantMax, d.EnabledSlots())
 			weight = pick(m.random, most, 1+m.random.IntN(most))
 		}
 		wants = append(wants, fmt.Sprint(m.common[i], "=", weight))

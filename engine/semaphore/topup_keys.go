@@ -52,7 +52,7 @@ type topUpKey struct {
 	hash string
 }
 
-// keyHash returns what identifies t among all top-ups: 128 bits of a hash, in hexadecimal. balance is the shareKey of
+// keyHash returns what identifies t among all top-ups: 128 bits of a hash, in hexadecimal. balance is the tenantKey of
 // the tenant that t reaches, or of "" for the common budget. The hash is stored, so never change it.
 //
 // Unlike the key of an acquire, a key may come again with other parameters. One invoice often tops up a daily and a
@@ -63,11 +63,11 @@ func (t TopUp) keyHash(balance string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// has reports whether t was applied before. If t.Share looks like a hash, it can be a tenant's real name or
-// the hash of a long name (see listedShareKey). The first top-up may have reached either tenant, so both are checked.
+// has reports whether t was applied before. If t.Tenant looks like a hash, it can be a tenant's real name or
+// the hash of a long name (see listedTenantKey). The first top-up may have reached either tenant, so both are checked.
 func (ks *topUpKeys) has(semaphore string, t TopUp) bool {
 	known := ks.known
-	return known[t.keyHash(shareKey(semaphore, t.Share))] || known[t.keyHash(hashedShareKey(semaphore, t.Share))]
+	return known[t.keyHash(tenantKey(semaphore, t.Tenant))] || known[t.keyHash(hashedTenantKey(semaphore, t.Tenant))]
 }
 
 // remember remembers and stores a hash that is not known yet.

@@ -19,7 +19,7 @@ import (
 // Tenants with a backlog must get equal parts of what is scarce, be it permits or tokens. In "ample budget", each holds
 // half of the permits, although one's jobs take 30 times as long. In "short budget", each gets half of the tokens,
 // although one's jobs cost 100 times as much. The results may be off by 5 percentage points.
-func TestSharesDivideWhateverIsShort(t *testing.T) {
+func TestTenantsDivideWhateverIsShort(t *testing.T) {
 	testenv.Long(t)
 	longIfRacing(t)
 	t.Parallel()
@@ -152,7 +152,7 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		"shares": {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{Budgets: budget}}, costly, 2},
 		"own budget": {
 			Definition{
-				Limit: 99, ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budget}},
+				Limit: 99, ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": budget}},
 			}, client{name: "0", cost: 100}, 1,
 		},
 		"weight": {Definition{Limit: 10}, client{weight: 10}, 1},
@@ -197,7 +197,7 @@ func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 			return one
 		},
 		"min_hold at a cap": func(w *workload) client {
-			w.define("api", Definition{Limit: 9, MinHold: time.Hour, ShareBy: "tenant", ShareMax: 1})
+			w.define("api", Definition{Limit: 9, MinHold: time.Hour, ShareBy: "tenant", TenantMax: 1})
 			w.submit(client{name: "other"}, 1)
 			w.run(59 * time.Minute)
 			w.submit(one, 1)
@@ -254,7 +254,7 @@ func TestLateTimersLoseNoTokens(t *testing.T) {
 	budget := rate(1000, time.Second, 1)
 	for _, d := range []Definition{
 		{Limit: 99, Limits: &Limits{Budgets: budget}},
-		{Limit: 99, ShareBy: "tenant", Limits: &Limits{ShareBudgets: map[string]map[string]Budget{"*": budget}}},
+		{Limit: 99, ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": budget}}},
 	} {
 		grantsMin := map[time.Duration]int{
 			160 * time.Microsecond: 990, 5 * time.Millisecond: 990, 49 * time.Millisecond: 200,

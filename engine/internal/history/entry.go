@@ -17,7 +17,7 @@ type Entry struct {
 	Holder    string
 	Principal string
 	Address   string
-	Share     string
+	Tenant    string
 	Cost      map[string]int64 // Cost is keyed by budget, and is as the holder corrected it.
 	Waited    time.Duration
 	Start     time.Time
@@ -41,7 +41,7 @@ type Entry struct {
 }
 
 func (e *Entry) texts() [7]*string {
-	return [...]*string{&e.ID, &e.Holder, &e.Principal, &e.Address, &e.Share, &e.Outcome, &e.Reason}
+	return [...]*string{&e.ID, &e.Holder, &e.Principal, &e.Address, &e.Tenant, &e.Outcome, &e.Reason}
 }
 
 // appendEntry appends to b how e differs from the previous entry, prev. This is a part of the storage format. An

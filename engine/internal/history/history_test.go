@@ -55,7 +55,7 @@ func TestAStoredChunkStaysReadableAndACutOneIsNotCalledComplete(t *testing.T) {
 	want := Entry{
 		Semaphore: "a/b", ID: "id", Fence: 7, Slots: semaphore.Slots{{First: 1, Last: 2}},
 		SlotNames: []string{"x", "y"}, Holder: "né", Principal: "ci",
-		Address: "::1", Share: "acme", Cost: map[string]int64{"tokens": 9}, Waited: time.Second,
+		Address: "::1", Tenant: "acme", Cost: map[string]int64{"tokens": 9}, Waited: time.Second,
 		Start: at(1), End: at(2), Outcome: "broken",
 		Revoked: true, Reason: "stuck",
 	}

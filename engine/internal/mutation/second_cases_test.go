@@ -104,7 +104,7 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 	},
 	{
 		"the last budget says whether a tenant has spent", "engine/semaphore/budgets.go",
-		"f.shareHasSpent = f.shareHasSpent ||", "f.shareHasSpent = !MUTANT && f.shareHasSpent ||",
+		"f.tenantHasSpent = f.tenantHasSpent ||", "f.tenantHasSpent = !MUTANT && f.tenantHasSpent ||",
 		"engine/semaphore", "HasSpentSomething",
 	},
 	{

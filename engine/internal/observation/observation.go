@@ -29,8 +29,8 @@ type Observation struct {
 	// Top lists the shares (tenants), or the semaphores of a template, that were over a limit most often. It has up to
 	// 10 entries, with the highest count first.
 	Top []NameCount
-	// TopShares is that list for the shares of a template, each counted over all of its semaphores.
-	TopShares []NameCount
+	// TopTenants is that list for the shares of a template, each counted over all of its semaphores.
+	TopTenants []NameCount
 }
 
 // NameCount says how often a share or a semaphore was over a limit. Among more than 64 names, Count may be too low.
@@ -45,7 +45,7 @@ type Counter struct {
 	requests int64
 	byCause  map[string]int64
 	names    ranking
-	shares   ranking
+	tenants  ranking
 }
 
 // ranking finds the most frequent of many names.
@@ -63,8 +63,8 @@ type tracked struct {
 func NewCounter(now time.Duration) *Counter { return &Counter{since: now, byCause: map[string]int64{}} }
 
 // Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it. name
-// counts for Top, and share for TopShares.
-func (c *Counter) Add(cause, name, share string) {
+// counts for Top, and share for TopTenants.
+func (c *Counter) Add(cause, name, tenant string) {
 	if c == nil {
 		return
 	}
@@ -74,7 +74,7 @@ func (c *Counter) Add(cause, name, share string) {
 	}
 	c.byCause[cause]++
 	c.names.add(name)
-	c.shares.add(share)
+	c.tenants.add(tenant)
 }
 
 // add counts a name unless it is empty.
@@ -113,11 +113,11 @@ func (c *Counter) Observation(now time.Duration) *Observation {
 		return nil
 	}
 	o := &Observation{
-		For:       now - c.since,
-		Requests:  c.requests,
-		ByCause:   maps.Clone(c.byCause),
-		Top:       c.names.top(),
-		TopShares: c.shares.top(),
+		For:        now - c.since,
+		Requests:   c.requests,
+		ByCause:    maps.Clone(c.byCause),
+		Top:        c.names.top(),
+		TopTenants: c.tenants.top(),
 	}
 	for _, n := range c.byCause {
 		o.OverLimit += n

@@ -113,8 +113,8 @@ func readState(t *testing.T) serverState {
 		testenv.NoError(t, json.Unmarshal([]byte(mustRun(t, "get", s.Name, "--json")), &s))
 		state[s.Name] = s.Definition
 		state[s.Name]["balance"] = s.Status.Balances
-		for _, share := range s.Status.Shares {
-			state[s.Name][fmt.Sprint("balance of ", share.Name)] = share.Balances
+		for _, tenant := range s.Status.Shares {
+			state[s.Name][fmt.Sprint("balance of ", tenant.Name)] = tenant.Balances
 		}
 	}
 	return state

@@ -11,7 +11,7 @@ import (
 // These tests cover the flags and fields that define budgets, quotas, tenants, slots and templates.
 // The exit codes are 64 (usage), 75 (no permit) and 79 (lease lost).
 
-func TestQuotasAndShareBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
+func TestQuotasAndTenantBudgetsNeedNoLimitAndSurviveAnExport(t *testing.T) {
 	t.Parallel()
 	const file = `semaphores:
   llm:

@@ -8,7 +8,7 @@ import (
 // permitd line lists the queue of a semaphore. A poller is a caller that repeats a short acquire with the same --key.
 // It keeps its place, and the ID in the last column keeps naming it. Each unsuccessful poll exits with 75.
 
-func TestTheLineShowsSharesAndCosts(t *testing.T) {
+func TestTheLineShowsTenantsAndCosts(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "create", "llm", "1", "--share-by", "tenant", "--budget", "tokens=100/1m", "--url", url)

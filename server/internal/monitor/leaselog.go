@@ -93,7 +93,7 @@ func leaseAttrs(e *engine.HistoryEntry) []slog.Attr {
 	if e.OverLimit {
 		attrs = append(attrs, slog.Bool("over_limit", true))
 	}
-	optionals := [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Share}}
+	optionals := [][2]string{{"reason", e.Reason}, {"slot_names", strings.Join(e.SlotNames, ",")}, {"share", e.Tenant}}
 	for _, optional := range optionals {
 		if optional[1] != "" {
 			attrs = append(attrs, slog.String(optional[0], optional[1]))

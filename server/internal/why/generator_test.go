@@ -55,7 +55,7 @@ func (s *scene) generate(r *rand.Rand) {
 		case n < 92:
 			_, _ = s.state.Revoke(s.now, "", earlier, "")
 		case n < 95:
-			s.edit(name, func(d *engine.Definition) { d.Limit, d.ShareMax = max(2, d.Limit-2), min(d.ShareMax, 2) })
+			s.edit(name, func(d *engine.Definition) { d.Limit, d.TenantMax = max(2, d.Limit-2), min(d.TenantMax, 2) })
 		case n < 97:
 			s.setPaused(name, true)
 		case n < 99:
@@ -87,13 +87,13 @@ func (s *scene) define(r *rand.Rand, name string) {
 	}
 	if name == "s0" {
 		d.ShareBy = "tenant"
-		d.ShareMax = r.IntN(d.Limit + 1)
+		d.TenantMax = r.IntN(d.Limit + 1)
 	}
 	if name == "s0" && r.IntN(3) > 0 {
 		quota := semaphore.Budget{Amount: 60, Window: "day"}
 		d.Limit += pick(r, 0, 20)
 		d.Limits.Budgets = tokens()
-		d.Limits.ShareBudgets = map[string]map[string]semaphore.Budget{"*": {"tokens": quota}}
+		d.Limits.TenantBudgets = map[string]map[string]semaphore.Budget{"*": {"tokens": quota}}
 	}
 	if name != "s3" {
 		s.put(name, d)
@@ -187,7 +187,7 @@ func (s *scene) disable(name string, slots ...string) {
 // no quotes.
 func (s *scene) run(line string) error {
 	flags := pflag.NewFlagSet("permitd", pflag.ContinueOnError)
-	share := flags.String("share", "", "")
+	tenant := flags.String("share", "", "")
 	common := flags.Bool("common", false, "")
 	slots := flags.String("disabled-slots", "", "")
 	s.must(nil, flags.Parse(strings.Fields(line)[1:]))
@@ -207,7 +207,7 @@ func (s *scene) run(line string) error {
 			_, err = s.state.Revoke(s.now, name, last, "")
 		}
 	case verb == "refill":
-		_, err = s.state.Refill(s.now, name, semaphore.Refill{Budget: last, Share: *share, Common: *common})
+		_, err = s.state.Refill(s.now, name, semaphore.Refill{Budget: last, Tenant: *tenant, Common: *common})
 	case verb == "resume":
 		s.setPaused(name, false)
 	case verb == "edit" && *slots == "''":
@@ -227,7 +227,7 @@ func (s *scene) facts() map[string]int64 {
 		if sem.Declared {
 			facts["template"]++
 		}
-		for _, sh := range cmp.Or(sem.Status.Detail, &semaphore.Detail{}).Shares {
+		for _, sh := range cmp.Or(sem.Status.Detail, &semaphore.Detail{}).Tenants {
 			if sh.Budgets != nil {
 				facts["--share "+sh.Name+" "] = sh.Budgets.Budgets[0].Balance - 60 // A full quota counts as 0.
 			}

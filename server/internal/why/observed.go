@@ -34,8 +34,8 @@ func (r *reader) observedByTemplate(pattern string) string {
 		return ""
 	}
 	top := mostOften(t.Observed.Top, "")
-	if shares := t.Observed.TopShares; shares != nil {
-		top += ", by " + mostOften(shares, "the "+t.Definition.ShareBy+" ")
+	if tenants := t.Observed.TopTenants; tenants != nil {
+		top += ", by " + mostOften(tenants, "the "+t.Definition.ShareBy+" ")
 	}
 	return "The template " + pattern + " observes all its names together. " + heldBackText(t.Observed, top)
 }
@@ -43,7 +43,7 @@ func (r *reader) observedByTemplate(pattern string) string {
 // mostOften writes "the tenant acme (2) and the tenant beta (1)". owner comes before each name.
 func mostOften(top []semaphore.NameCount, owner string) string {
 	var names []string
-	for _, t := range top[:min(len(top), sharesMax)] {
+	for _, t := range top[:min(len(top), tenantsMax)] {
 		names = append(names, fmt.Sprintf("%s%s (%d)", owner, t.Name, t.Count))
 	}
 	return listText(names)
@@ -58,8 +58,8 @@ func heldBackText(o *semaphore.Observation, top string) string {
 	for _, c := range [][2]string{
 		{semaphore.CausePermits, "the permits"},
 		{semaphore.CauseBudget, "a budget of the semaphore"},
-		{semaphore.CauseShare, "a cap"},
-		{semaphore.CauseShareBudget, "a tenant's own budget"},
+		{semaphore.CauseTenant, "a cap"},
+		{semaphore.CauseTenantBudget, "a tenant's own budget"},
 	} {
 		if n := o.ByCause[c[0]]; n > 0 {
 			causes = append(causes, fmt.Sprint(n, " for ", c[1]))
@@ -71,7 +71,7 @@ func heldBackText(o *semaphore.Observation, top string) string {
 	if top != "" {
 		text += ". Most often over the limit: " + top
 	}
-	if o.ByCause[semaphore.CauseBudget]+o.ByCause[semaphore.CauseShareBudget] > 0 {
+	if o.ByCause[semaphore.CauseBudget]+o.ByCause[semaphore.CauseTenantBudget] > 0 {
 		text += ". That count is for callers that do not wait. If they wait, as behind the proxy, a demand above the rate makes all others queue too"
 	}
 	return text + "."

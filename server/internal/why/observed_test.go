@@ -19,7 +19,7 @@ func (s *scene) Template(_ context.Context, pattern string) (semaphore.Template,
 // and beta one. That exceeds the limit and the cap of api, and the 100 tokens of sms/acme.
 func TestWhatALimitWouldHaveHeldBackIsToldToThoseWhoMaySeeIt(t *testing.T) {
 	s := newScene(t)
-	s.put("api", engine.Definition{Limit: 3, ShareBy: "tenant", ShareMax: 2, ObserveOnly: true})
+	s.put("api", engine.Definition{Limit: 3, ShareBy: "tenant", TenantMax: 2, ObserveOnly: true})
 	sms := engine.Definition{Limits: &semaphore.Limits{Budgets: tokens()}, ShareBy: "tenant", ObserveOnly: true}
 	_, _, err := s.state.PutTemplate(s.now, time.Time{}, "sms/*", sms, engine.Condition{}, "")
 	s.must(nil, err)

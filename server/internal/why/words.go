@@ -83,12 +83,12 @@ func (f *finding) holdersText(total int) string {
 	return listText(parts)
 }
 
-// shareName writes "The tenant acme" for share_by tenant.
-func (f *finding) shareName(share string) string {
-	if share == "" {
+// tenantName writes "The tenant acme" for share_by tenant.
+func (f *finding) tenantName(tenant string) string {
+	if tenant == "" {
 		return "The group of requests without a " + f.sem.Definition.ShareBy
 	}
-	return "The " + f.sem.Definition.ShareBy + " " + share
+	return "The " + f.sem.Definition.ShareBy + " " + tenant
 }
 
 // balanceText writes "has 40 left" or "is 17 in debt".
@@ -108,7 +108,7 @@ func (f *finding) sayBudget() {
 	}
 	budget := fmt.Sprintf("the budget %s of %s", b.Name, f.Semaphore)
 	if w.OwnBudget {
-		f.say("%s has its own budget %s.", f.shareName(f.Share), b.Name)
+		f.say("%s has its own budget %s.", f.tenantName(f.Tenant), b.Name)
 		budget = "that"
 	}
 	refill := "refills enough in about " + durationText(w.Obstacle.For)

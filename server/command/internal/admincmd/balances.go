@@ -35,12 +35,12 @@ func NewBalances() *cobra.Command {
 		Example: "  permitd balances api\n  permitd balances api acme\n  permitd balances 'api/*'",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			share := strings.Join(args[1:], "")
-			if len(args) > 1 && share == "" {
+			tenant := strings.Join(args[1:], "")
+			if len(args) > 1 && tenant == "" {
 				return errors.New("TENANT is empty; leave it out to list all")
 			}
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
-				list, ofTemplate, err := readBalances(ctx, c, args[0], share)
+				list, ofTemplate, err := readBalances(ctx, c, args[0], tenant)
 				if err != nil {
 					return err
 				}
@@ -57,8 +57,8 @@ func NewBalances() *cobra.Command {
 						"no semaphore of the template %s that you may read has used its common budgets yet",
 						args[0])
 					return nil
-				case len(list) == 0 && share != "":
-					cli.PrintNotice(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", share, args[0])
+				case len(list) == 0 && tenant != "":
+					cli.PrintNotice(cmd.ErrOrStderr(), "the tenant %q of %s has no budget of its own", tenant, args[0])
 					return nil
 				case len(list) == 0:
 					cli.PrintNotice(cmd.ErrOrStderr(),
@@ -86,10 +86,10 @@ func NewBalances() *cobra.Command {
 // readBalances returns the balances of the tenants of the semaphore name, or only of the tenant share if that is set.
 // If name is not a semaphore but a template's pattern, it returns the balances of that template's semaphores.
 func readBalances(
-	ctx context.Context, c *client.Client, name, share string,
+	ctx context.Context, c *client.Client, name, tenant string,
 ) (list []client.ShareBalance, ofTemplate bool, err error) {
-	list, err = cli.Collect(c.Balances(ctx, name, share))
-	mayBeTemplate := share == "" && strings.Contains(name, "*")
+	list, err = cli.Collect(c.Balances(ctx, name, tenant))
+	mayBeTemplate := tenant == "" && strings.Contains(name, "*")
 	// A token that is for only some of a template's names is forbidden to read the pattern as a semaphore.
 	noSuchSemaphore := cli.KindOf(err) == client.KindUnknownSemaphore || cli.KindOf(err) == client.KindForbidden
 	if !mayBeTemplate || !noSuchSemaphore {

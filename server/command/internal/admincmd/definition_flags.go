@@ -200,14 +200,14 @@ func (f definitionFields) addBudgetFlags(flags *pflag.FlagSet) {
 	add("quota", f.entrySetter("budgets", readQuota),
 		"`NAME=N/PERIOD` is a quota that resets each hour, day or month: "+
 			"daily=5M/day[,zone=ZONE][,debt_max=N][,counts=COST]")
-	add("share-budget", f.shareEntrySetter(readBudget, "tokens=200k/1m"),
+	add("share-budget", f.tenantEntrySetter(readBudget, "tokens=200k/1m"),
 		"`TENANT:NAME=RATE` is --budget for one tenant, or with * for each of the others")
-	add("share-quota", f.shareEntrySetter(readQuota, "calls=5M/day"),
+	add("share-quota", f.tenantEntrySetter(readQuota, "calls=5M/day"),
 		"`TENANT:NAME=N/PERIOD` is the same for --quota")
 }
 
-// shareEntrySetter is entrySetter for TENANT:NAME=VALUE. example is a NAME=VALUE that read accepts.
-func (f definitionFields) shareEntrySetter(read func(string) (any, error), example string) func(string) error {
+// tenantEntrySetter is entrySetter for TENANT:NAME=VALUE. example is a NAME=VALUE that read accepts.
+func (f definitionFields) tenantEntrySetter(read func(string) (any, error), example string) func(string) error {
 	return func(text string) error {
 		tenant, pair, found := strings.CutLast(text, ":")
 		if !found {

@@ -9,7 +9,7 @@ import (
 
 // get shows 10 tenants, and counts the rest. The server lists at most 100, and counts only the active ones. So with
 // budgets for tenants, a full list may hide idle tenants that have a balance.
-func TestGetSaysWhenItCannotCountAllShares(t *testing.T) {
+func TestGetSaysWhenItCannotCountAllTenants(t *testing.T) {
 	t.Parallel()
 	budgets := &client.Limits{ShareBudgets: map[string]map[string]client.Budget{"*": {"calls": {Rate: "3/24h"}}}}
 	for _, c := range []struct {

@@ -28,11 +28,11 @@ func drawLimits(random dice) (Definition, []client) {
 		d.Limits.Budgets = drawBudget(random, pick[int64](random, 100, 300, 1000))
 	}
 	if random.oneIn(3) {
-		d.ShareMax = 3 + random.IntN(5)
-		d.Limits.ShareOverrides = map[string]int{"t0": 2 + random.IntN(6)}
+		d.TenantMax = 3 + random.IntN(5)
+		d.Limits.TenantOverrides = map[string]int{"t0": 2 + random.IntN(6)}
 	}
 	if random.oneIn(2) {
-		d.Limits.ShareBudgets = map[string]map[string]Budget{
+		d.Limits.TenantBudgets = map[string]map[string]Budget{
 			pick(random, "*", "t0"): drawBudget(random, 100), "t1": drawBudget(random, 30),
 		}
 	}
@@ -73,10 +73,10 @@ func perSecond(budgets map[string]Budget) (rate, burst float64) {
 }
 
 func ownBudgets(d Definition, name string) map[string]Budget {
-	if own, ok := d.Limits.ShareBudgets[name]; ok {
+	if own, ok := d.Limits.TenantBudgets[name]; ok {
 		return own
 	}
-	return d.Limits.ShareBudgets["*"]
+	return d.Limits.TenantBudgets["*"]
 }
 
 // clientDemand has the fractions of all permits and of the common rate that a client uses at one grant a second.
@@ -92,7 +92,7 @@ func demandOf(d Definition, c client) clientDemand {
 	}
 	common, _ := perSecond(d.Limits.Budgets)
 	own, _ := perSecond(ownBudgets(d, c.name))
-	leases := cmp.Or(d.Limits.ShareOverrides[c.name], d.ShareMax, d.Limit) / c.weight
+	leases := cmp.Or(d.Limits.TenantOverrides[c.name], d.TenantMax, d.Limit) / c.weight
 	return clientDemand{
 		permits:   float64(c.weight) * meanSeconds / float64(d.EnabledSlots()),
 		tokens:    float64(c.cost) / common,
@@ -143,8 +143,8 @@ func TestSimulationOfFairParts(t *testing.T) {
 }
 
 // These seeds hit a rare case. A budget becomes full while tenants wait, so their past use is forgotten
-// (queues_share_tags.go). Right afterwards, the budget is short again.
-func TestSimulationOfSharesThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
+// (queues_tenant_tags.go). Right afterwards, the budget is short again.
+func TestSimulationOfTenantsThatWaitWhileTheirPastUseIsForgotten(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t)
 	for _, seed := range []uint64{77, 102} {
@@ -179,9 +179,9 @@ func simulateFairParts(t *testing.T, random dice) {
 	}
 }
 
-// replaceSharesBySemaphores removes d's shares. Each client asks for api, a semaphore of its own, and perhaps db.
-func replaceSharesBySemaphores(random dice, d *Definition, clients []client) {
-	d.ShareBy, d.ShareMax, d.Limits = "", 0, &Limits{Budgets: d.Limits.Budgets}
+// replaceTenantsBySemaphores removes d's shares. Each client asks for api, a semaphore of its own, and perhaps db.
+func replaceTenantsBySemaphores(random dice, d *Definition, clients []client) {
+	d.ShareBy, d.TenantMax, d.Limits = "", 0, &Limits{Budgets: d.Limits.Budgets}
 	for i, c := range clients {
 		clients[i].semaphores = []string{"api", "tenant/" + c.name, "db"}[:2+random.IntN(2)]
 	}
@@ -214,15 +214,15 @@ func TestSimulationOfALimitThatIsNeverReached(t *testing.T) {
 	eachSeed(t, fewSeeds(), func(t *testing.T, random dice) {
 		d, clients := drawLimits(random)
 		if random.oneIn(3) {
-			replaceSharesBySemaphores(random, &d, clients)
+			replaceTenantsBySemaphores(random, &d, clients)
 		}
 		want := grantsOf(t, d, clients, func(*workload) {})
 		ample := map[string]Budget{"ample": pick(random,
 			Budget{Amount: 1e6, Per: time.Second}, Budget{Amount: 1, Per: time.Hour, Burst: 1e6},
 			Budget{Amount: 1e9, Window: "day", Counts: "tokens"},
 		)}
-		if d.ShareBy != "" && d.Limits.ShareBudgets == nil {
-			d.Limits.ShareBudgets = map[string]map[string]Budget{"*": maps.Clone(ample)}
+		if d.ShareBy != "" && d.Limits.TenantBudgets == nil {
+			d.Limits.TenantBudgets = map[string]map[string]Budget{"*": maps.Clone(ample)}
 		}
 		maps.Copy(ample, d.Limits.Budgets)
 		d.Limits.Budgets, d.MaxWaiters, d.HoldMax = ample, 100, time.Hour
@@ -237,10 +237,10 @@ func TestSimulationOfATenantThatCannotPay(t *testing.T) {
 		broke, daily := client{name: "broke", cost: 300, weight: 2}, rate(300, 24*time.Hour, 0)
 		if random.oneIn(2) {
 			own := map[string]map[string]Budget{"broke": daily}
-			maps.Copy(own, d.Limits.ShareBudgets)
-			d.Limits.ShareBudgets = own
+			maps.Copy(own, d.Limits.TenantBudgets)
+			d.Limits.TenantBudgets = own
 		} else {
-			replaceSharesBySemaphores(random, &d, clients)
+			replaceTenantsBySemaphores(random, &d, clients)
 			broke.semaphores = []string{"api", "db", "tenant/broke"}
 		}
 		grantsWithWaiters := func(workers int) []loggedGrant {
@@ -291,7 +291,7 @@ func TestSimulationOfAdvice(t *testing.T) {
 		d, clients := drawLimits(random)
 		d.MinHold = pick(random, 0, 0, time.Minute)
 		if random.oneIn(3) {
-			replaceSharesBySemaphores(random, &d, clients)
+			replaceTenantsBySemaphores(random, &d, clients)
 		}
 		w := newWorkload(t)
 		w.define("api", d)

@@ -24,7 +24,7 @@ const asideMax = 100
 // strandsQuota reports whether the bucket b is a quota that has tokens left, but too few for the waiter r, and whether
 // r should therefore let other shares of sem pass.
 func (qs *queues) strandsQuota(sem *semaphore, r *request, b budget.Bucket) bool {
-	if sem.shares == nil || !b.IsQuota() || r.promoted() || sem.observeOnlyFor(r) {
+	if sem.tenants == nil || !b.IsQuota() || r.promoted() || sem.observeOnlyFor(r) {
 		return false
 	}
 	left := b.Tokens(qs.now)
@@ -57,7 +57,7 @@ func (qs *queues) stepAside(sem *semaphore, r *request) {
 	r.waiter.standsAside = true
 	r.waiter.steppedAsideAt = qs.now
 	sem.queue.aside = append(sem.queue.aside, r)
-	sem.shares.awaitedBudget = ""
+	sem.tenants.awaitedBudget = ""
 	qs.updateCandidate(r.waiter.subqueue)
 }
 
@@ -86,7 +86,7 @@ func (r *request) isOwedTurn() bool { return r.waiter.steppedAsideAt > 0 }
 // settleOwedTurn ends the claim of r to a turn, if another request of its share has used that turn. Requests in short
 // calls can all step aside, one after the other. If each went first, their share could take whole windows for itself.
 func (q *queue) settleOwedTurn(r *request) {
-	if r.isOwedTurn() && q.lastOwedGrants[r.lease.Permits[0].Share] > r.waiter.steppedAsideAt {
+	if r.isOwedTurn() && q.lastOwedGrants[r.lease.Permits[0].Tenant] > r.waiter.steppedAsideAt {
 		r.waiter.steppedAsideAt = 0
 	}
 }
@@ -113,7 +113,7 @@ func (qs *queues) forecastRecall(sem *semaphore, r *request) time.Duration {
 }
 
 // goesBefore reports whether head, the first waiter of another share, is served before owed, which is owed its turn.
-func (ss *shares) goesBefore(head, owed *request) bool {
-	keyOf := func(r *request) entry { return outOfTurnFirst(ss.candidateEntry(ss.of(r.permits(ss.sem).Share), r)) }
+func (ss *tenantSet) goesBefore(head, owed *request) bool {
+	keyOf := func(r *request) entry { return outOfTurnFirst(ss.candidateEntry(ss.of(r.permits(ss.sem).Tenant), r)) }
 	return keyOf(head).before(keyOf(owed))
 }

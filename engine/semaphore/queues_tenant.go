@@ -21,18 +21,18 @@ import (
 // candidateEntry sorts it by both rules.
 //
 // While a budget is short, shares are ordered by their tags instead of their permits. A tag measures a share's past
-// use, and a new share starts at a tag that is called the virtual time (queues_share_tags.go).
+// use, and a new share starts at a tag that is called the virtual time (queues_tenant_tags.go).
 
-// shares divides a semaphore with ShareBy among its users or tenants.
-type shares struct {
+// tenantSet divides a semaphore with ShareBy among its users or tenants.
+type tenantSet struct {
 	sem    *semaphore
-	byName map[string]*share
-	// byHash has those of byName whose names are stored as a hash, by storedShareName. An operator may know only that.
-	byHash map[string]*share
+	byName map[string]*tenant
+	// byHash has those of byName whose names are stored as a hash, by storedTenantName. An operator may know only that.
+	byHash map[string]*tenant
 	// active has the shares that wait or have permits, the busiest first.
-	active *btree.BTreeG[*share]
+	active *btree.BTreeG[*tenant]
 	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
-	idle *btree.BTreeG[*share]
+	idle *btree.BTreeG[*tenant]
 	// long counts the requests of each share that have waited for ReturnMax (4 s) or more. A new leader gives such
 	// requests that much time to reconnect (queues_failover.go).
 	long map[string]int
@@ -52,10 +52,10 @@ type turn struct {
 
 func (t turn) before(u turn) bool { return t.at < u.at || (t.at == u.at && t.sequence < u.sequence) }
 
-// share is the permits and the requests of one user or tenant.
-type share struct {
-	shares *shares
-	name   string
+// tenant is the permits and the requests of one user or tenant.
+type tenant struct {
+	tenants *tenantSet
+	name    string
 	// permits counts the share's permits that are held, or released but still blocked by MinHold.
 	permits int
 	// subqueue has the waiters that no addition binds, and bound has a subqueue for each other set of bonds that has
@@ -64,7 +64,7 @@ type share struct {
 	bound    []*subqueue
 	// turn breaks ties between shares. The lowest is first.
 	turn turn
-	// tag measures how much the share has used while a budget was short, in seconds. See queues_share_tags.go.
+	// tag measures how much the share has used while a budget was short, in seconds. See queues_tenant_tags.go.
 	tag       float64
 	holdTimes holdtime.Stats
 	// passed counts the share's waiters for a positionUpdate.
@@ -85,40 +85,40 @@ type share struct {
 	}
 }
 
-// idleSharesMax bounds shares.idle. Beyond it, the idle share with the lowest tag is forgotten, and the virtual time
+// idleTenantsMax bounds shares.idle. Beyond it, the idle share with the lowest tag is forgotten, and the virtual time
 // advances to that tag. So an endless stream of new shares cannot starve the shares with higher tags.
-const idleSharesMax = 1000
+const idleTenantsMax = 1000
 
 // attributesKept is the most bytes of attributes that a lease keeps. The attributes assign the lease to a share if
 // ShareBy changes while the lease is held.
 const attributesKept = 512
 
-func newShares(sem *semaphore) *shares {
+func newTenantSet(sem *semaphore) *tenantSet {
 	if sem.def.ShareBy == "" {
 		return nil
 	}
-	return &shares{
+	return &tenantSet{
 		sem:    sem,
-		byName: map[string]*share{},
-		byHash: map[string]*share{},
+		byName: map[string]*tenant{},
+		byHash: map[string]*tenant{},
 		long:   map[string]int{},
 		byTag:  newCandidateSet(),
 		scarce: map[string]bool{},
-		active: newTree(func(a, b *share) bool {
+		active: newTree(func(a, b *tenant) bool {
 			return cmp.Or(
 				cmp.Compare(b.indexed.waiting, a.indexed.waiting),
 				cmp.Compare(b.indexed.permits, a.indexed.permits),
 				cmp.Compare(a.name, b.name),
 			) < 0
 		}),
-		idle: newTree(func(a, b *share) bool {
+		idle: newTree(func(a, b *tenant) bool {
 			return cmp.Or(cmp.Compare(a.indexed.tag, b.indexed.tag), cmp.Compare(a.name, b.name)) < 0
 		}),
 	}
 }
 
-// shareName returns the share that a request belongs to.
-func shareName(d *Definition, holder *Holder, attributes map[string]string) string {
+// tenantName returns the share that a request belongs to.
+func tenantName(d *Definition, holder *Holder, attributes map[string]string) string {
 	switch d.ShareBy {
 	case "":
 		return ""
@@ -128,10 +128,10 @@ func shareName(d *Definition, holder *Holder, attributes map[string]string) stri
 	return attributes[d.ShareBy]
 }
 
-// shareRoom returns how many more permits a share may have.
-func (sem *semaphore) shareRoom(name string) int {
+// tenantRoom returns how many more permits a share may have.
+func (sem *semaphore) tenantRoom(name string) int {
 	if most := sem.def.CapOf(name); most > 0 {
-		return most - sem.shares.of(name).permits
+		return most - sem.tenants.of(name).permits
 	}
 	return math.MaxInt
 }
@@ -148,20 +148,20 @@ func keptAttributes(attributes map[string]string) map[string]string {
 	return attributes
 }
 
-// noShare is an empty share, which stands in for any share that is not in shares.byName. It is never changed.
-var noShare = &share{subqueue: subqueue{requestSet: newRequestSet()}}
+// noTenant is an empty share, which stands in for any share that is not in shares.byName. It is never changed.
+var noTenant = &tenant{subqueue: subqueue{requestSet: newRequestSet()}}
 
-// of returns the share with this name, or noShare if there is none. The caller must not change the result.
-func (ss *shares) of(name string) *share { return cmp.Or(ss.byName[name], noShare) }
+// of returns the share with this name, or noTenant if there is none. The caller must not change the result.
+func (ss *tenantSet) of(name string) *tenant { return cmp.Or(ss.byName[name], noTenant) }
 
 // open returns a share for changing, and creates it if there is none. Call updateCandidate with its subqueue
 // afterwards.
-func (ss *shares) open(name string) *share {
+func (ss *tenantSet) open(name string) *tenant {
 	sh := ss.byName[name]
 	if sh == nil {
-		sh = &share{shares: ss, name: name}
-		stored := storedShareName(name)
-		sh.subqueue = subqueue{requestSet: newRequestSet(), name: stored, share: sh}
+		sh = &tenant{tenants: ss, name: name}
+		stored := storedTenantName(name)
+		sh.subqueue = subqueue{requestSet: newRequestSet(), name: stored, tenant: sh}
 		ss.byName[name] = sh
 		if stored != name {
 			ss.byHash[stored] = sh
@@ -171,7 +171,7 @@ func (ss *shares) open(name string) *share {
 }
 
 // subqueues yields the subqueues of sh, which may be empty.
-func (sh *share) subqueues(yield func(*subqueue) bool) {
+func (sh *tenant) subqueues(yield func(*subqueue) bool) {
 	more := yield(&sh.subqueue)
 	for _, sub := range sh.bound {
 		more = more && yield(sub)
@@ -179,7 +179,7 @@ func (sh *share) subqueues(yield func(*subqueue) bool) {
 }
 
 // subqueueFor returns the subqueue of sh for the waiters with these bonds, or nil if there is none.
-func (sh *share) subqueueFor(b bonds) *subqueue {
+func (sh *tenant) subqueueFor(b bonds) *subqueue {
 	for sub := range sh.subqueues {
 		if sub.bonds == b {
 			return sub
@@ -189,7 +189,7 @@ func (sh *share) subqueueFor(b bonds) *subqueue {
 }
 
 // waiting returns how many requests wait in the subqueues of sh.
-func (sh *share) waiting() (n int) {
+func (sh *tenant) waiting() (n int) {
 	for sub := range sh.subqueues {
 		n += sub.Len()
 	}
@@ -197,23 +197,23 @@ func (sh *share) waiting() (n int) {
 }
 
 // forget undoes open.
-func (ss *shares) forget(sh *share) {
+func (ss *tenantSet) forget(sh *tenant) {
 	delete(ss.byName, sh.name)
-	delete(ss.byHash, storedShareName(sh.name))
+	delete(ss.byHash, storedTenantName(sh.name))
 }
 
-// shareOfBalance returns the share whose balance has this key in the ledger, or nil if that share is not open. ss may
+// tenantOfBalance returns the share whose balance has this key in the ledger, or nil if that share is not open. ss may
 // be nil.
-func (ss *shares) shareOfBalance(key string) *share {
+func (ss *tenantSet) tenantOfBalance(key string) *tenant {
 	if ss == nil {
 		return nil
 	}
-	_, stored, _ := strings.Cut(key, shareSeparator)
+	_, stored, _ := strings.Cut(key, tenantSeparator)
 	return cmp.Or(ss.byHash[stored], ss.byName[stored])
 }
 
 // count returns how many shares wait or have permits. ss may be nil.
-func (ss *shares) count() int {
+func (ss *tenantSet) count() int {
 	if ss == nil {
 		return 0
 	}
@@ -221,17 +221,19 @@ func (ss *shares) count() int {
 }
 
 // hasCommonBudgets reports whether the semaphore has budgets that all shares use together. Only then are tags needed.
-func (ss *shares) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone().Budgets) > 0 }
+func (ss *tenantSet) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone().Budgets) > 0 }
 
-// candidateEntry returns the sort key that r has in queue.candidates as the first waiter of sh, which may be noShare.
+// candidateEntry returns the sort key that r has in queue.candidates as the first waiter of sh, which may be noTenant.
 // Shares are ordered by their permits, and then by their turns.
 //
 // semaphore.predecessor also calls this for requests that are not queued yet. So it must change nothing, and must give
 // all requests of a waiting share the same position.
-func (ss *shares) candidateEntry(sh *share, r *request) entry { return sh.entryAt(ss.turnOf(sh, r), r) }
+func (ss *tenantSet) candidateEntry(sh *tenant, r *request) entry {
+	return sh.entryAt(ss.turnOf(sh, r), r)
+}
 
 // entryAt is candidateEntry for a known turn.
-func (sh *share) entryAt(t turn, r *request) entry {
+func (sh *tenant) entryAt(t turn, r *request) entry {
 	if kept := r.waiter.passedAt; kept != nil {
 		return entry{at: kept.turn.at, sequence: kept.turn.sequence, r: r}
 	}
@@ -254,7 +256,7 @@ func outOfTurnFirst(e entry) entry {
 // turnOf returns the turn of sh, whose first waiter is r. A share that already waits keeps its turn. Otherwise the turn
 // is the arrival of r, or the share's last grant if that was later. So a new request goes to the back, and a request
 // that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
-func (ss *shares) turnOf(sh *share, r *request) turn {
+func (ss *tenantSet) turnOf(sh *tenant, r *request) turn {
 	next := ss.latest.sequence + 1
 	switch {
 	case sh.indexed.waiting > 0:
@@ -264,28 +266,28 @@ func (ss *shares) turnOf(sh *share, r *request) turn {
 		// If its arrival counted, a share with many such old requests would always be first.
 		return cmp.Or(ss.savedTurn(r), turn{ss.latest.at, next})
 	}
-	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Share]
+	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Tenant]
 	return turn{at: max(r.arrival, lastGrant), sequence: next}
 }
 
 // savedTurn returns the turn that r saved at a timeout. Several requests can save the same turn, but only one may use
 // it. So the result is zero if the share of r has been served since.
-func (ss *shares) savedTurn(r *request) turn {
-	if ss.sem.queue.lastGrants[r.lease.Permits[0].Share] > r.waiter.turn.at {
+func (ss *tenantSet) savedTurn(r *request) turn {
+	if ss.sem.queue.lastGrants[r.lease.Permits[0].Tenant] > r.waiter.turn.at {
 		return turn{}
 	}
 	return r.waiter.turn
 }
 
-// refreshShare is updateCandidate for a share. It brings the share's turn, alarm, indexes and candidates up to date.
-func (qs *queues) refreshShare(sh *share) {
-	ss := sh.shares
+// refreshTenant is updateCandidate for a share. It brings the share's turn, alarm, indexes and candidates up to date.
+func (qs *queues) refreshTenant(sh *tenant) {
+	ss := sh.tenants
 	qs.stopAlarm(&sh.payable)
 	var heads entriesByBonds
 	selfBlocked := sh.waiting() > 0
 	for sub := range sh.subqueues {
 		if head, ok := sub.Min(); ok {
-			selfBlocked = selfBlocked && qs.shareBlocks(ss.sem, head.r)
+			selfBlocked = selfBlocked && qs.tenantBlocks(ss.sem, head.r)
 			heads[sub.bonds] = qs.refreshHead(sh, head.r)
 			if kept := head.r.waiter.passedAt; kept != nil && heads[sub.bonds].r == nil {
 				kept.wasHeldBack = true
@@ -305,15 +307,15 @@ func (qs *queues) refreshShare(sh *share) {
 	}
 }
 
-// refreshHead is the part of refreshShare for the first waiter of a subqueue, and returns its entry as a candidate. A
+// refreshHead is the part of refreshTenant for the first waiter of a subqueue, and returns its entry as a candidate. A
 // waiter that is at its share's cap, that the share's own budgets cannot pay, or that stands aside gets the zero entry:
 // it is no candidate, and so holds up no other share.
-func (qs *queues) refreshHead(sh *share, head *request) entry {
-	ss := sh.shares
+func (qs *queues) refreshHead(sh *tenant, head *request) entry {
+	ss := sh.tenants
 	sh.turn = ss.turnOf(sh, head)
 	ss.latest = turn{max(ss.latest.at, sh.turn.at), max(ss.latest.sequence, sh.turn.sequence)}
 	ss.sem.queue.settleOwedTurn(head)
-	ready, _ := qs.shareBudgetsReadyAt(ss.sem, head)
+	ready, _ := qs.tenantBudgetsReadyAt(ss.sem, head)
 	if ready > qs.now {
 		sh.payable.fire = func() { qs.updateCandidate(&sh.subqueue) }
 		qs.setAlarm(&sh.payable, ready)
@@ -321,15 +323,15 @@ func (qs *queues) refreshHead(sh *share, head *request) entry {
 	if ready > qs.now+ReturnMax {
 		qs.setAlarm(&sh.payable, ready-ReturnMax) // Then the share is no longer self-blocked.
 	}
-	if ready > qs.now || ss.sem.exceedsShareCap(head) || head.waiter.standsAside {
+	if ready > qs.now || ss.sem.exceedsTenantCap(head) || head.waiter.standsAside {
 		return entry{}
 	}
 	return outOfTurnFirst(sh.entryAt(sh.turn, head))
 }
 
-// updateShareCandidates is updateCandidate for every share that has waiters.
-func (qs *queues) updateShareCandidates(sem *semaphore) {
-	if sem.shares != nil {
+// updateTenantCandidates is updateCandidate for every share that has waiters.
+func (qs *queues) updateTenantCandidates(sem *semaphore) {
+	if sem.tenants != nil {
 		for _, sub := range sem.queue.subqueues.Values() {
 			qs.updateCandidate(sub)
 		}
@@ -338,7 +340,7 @@ func (qs *queues) updateShareCandidates(sem *semaphore) {
 
 // reindex sorts a share into the active or the idle ones, or forgets it. It also forgets the idle shares whose tags no
 // longer matter.
-func (ss *shares) reindex(sh *share) {
+func (ss *tenantSet) reindex(sh *tenant) {
 	ss.active.Delete(sh)
 	ss.idle.Delete(sh)
 	sh.indexed.waiting = sh.waiting()
@@ -354,7 +356,7 @@ func (ss *shares) reindex(sh *share) {
 	}
 	for {
 		first, ok := ss.idle.Min()
-		droppable := ok && (first.tag <= ss.virtual || ss.idle.Len() > idleSharesMax)
+		droppable := ok && (first.tag <= ss.virtual || ss.idle.Len() > idleTenantsMax)
 		if !droppable {
 			break
 		}
@@ -364,50 +366,50 @@ func (ss *shares) reindex(sh *share) {
 	}
 }
 
-// countShareGrant counts a grant for its share, which then comes last among shares with as many permits.
-func (qs *queues) countShareGrant(sem *semaphore, r *request, p *Permits) {
-	ss := sem.shares
+// countTenantGrant counts a grant for its share, which then comes last among shares with as many permits.
+func (qs *queues) countTenantGrant(sem *semaphore, r *request, p *Permits) {
+	ss := sem.tenants
 	if ss == nil {
 		return
 	}
-	sh := ss.open(p.Share)
+	sh := ss.open(p.Tenant)
 	sh.notePassing(r)
-	r.advancedShareTag = ss.budgetShort
-	if r.advancedShareTag {
+	r.advancedTenantTag = ss.budgetShort
+	if r.advancedTenantTag {
 		ss.advanceTag(sh, p, r.promoted() || r.waiter.passedAt != nil || r.isWeightless())
 	}
 	ss.latest = turn{qs.now, ss.latest.sequence + 1}
 	sh.turn = ss.latest
-	sem.queue.noteGrant(p.Share, qs.now, r.isOwedTurn())
-	qs.addSharePermits(sem, r, p.Weight)
+	sem.queue.noteGrant(p.Tenant, qs.now, r.isOwedTurn())
+	qs.addTenantPermits(sem, r, p.Weight)
 	qs.creditPassed(ss)
 }
 
 // noteGrant records when a share was last served. To bound the memory, lastGrants is cleared once its entries outnumber
-// the waiters by more than idleSharesMax. At worst, a request that then returns with an old arrival gains its share one
+// the waiters by more than idleTenantsMax. At worst, a request that then returns with an old arrival gains its share one
 // early turn. wasOwed says that the granted request had stepped aside.
-func (q *queue) noteGrant(share string, now time.Duration, wasOwed bool) {
+func (q *queue) noteGrant(tenant string, now time.Duration, wasOwed bool) {
 	if q == emptyQueue {
 		return
 	}
-	if q.lastGrants == nil || len(q.lastGrants) > q.len()+idleSharesMax {
+	if q.lastGrants == nil || len(q.lastGrants) > q.len()+idleTenantsMax {
 		q.lastGrants = map[string]time.Duration{}
 		q.lastOwedGrants = map[string]time.Duration{}
 	}
-	q.lastGrants[share] = now
+	q.lastGrants[tenant] = now
 	if wasOwed {
-		q.lastOwedGrants[share] = now
+		q.lastOwedGrants[tenant] = now
 	}
 }
 
-// addSharePermits adds n permits to the share of r, and updates the share's holders. n is negative when permits get
+// addTenantPermits adds n permits to the share of r, and updates the share's holders. n is negative when permits get
 // free.
-func (qs *queues) addSharePermits(sem *semaphore, r *request, n int) {
-	if sem.shares == nil {
+func (qs *queues) addTenantPermits(sem *semaphore, r *request, n int) {
+	if sem.tenants == nil {
 		return
 	}
 	i := slices.Index(r.semaphores, sem)
-	sh := sem.shares.open(r.lease.Permits[i].Share)
+	sh := sem.tenants.open(r.lease.Permits[i].Tenant)
 	sh.permits += n
 	if n > 0 || r.heldOrCooling(i) > 0 {
 		sh.holders.Set(r.lease.Fence, r)
@@ -417,22 +419,22 @@ func (qs *queues) addSharePermits(sem *semaphore, r *request, n int) {
 	qs.updateCandidate(&sh.subqueue)
 }
 
-// recountShares rebuilds the shares of sem from its leases. Nobody may be in the queue. If shareByChanged is set, each
+// recountTenants rebuilds the shares of sem from its leases. Nobody may be in the queue. If shareByChanged is set, each
 // lease is assigned to its new share, and the balances of the old shares are dropped.
-func (qs *queues) recountShares(sem *semaphore, shareByChanged bool) {
-	sem.shares = newShares(sem)
+func (qs *queues) recountTenants(sem *semaphore, shareByChanged bool) {
+	sem.tenants = newTenantSet(sem)
 	if shareByChanged {
-		qs.budgets.dropShareBalances(sem)
+		qs.budgets.dropTenantBalances(sem)
 	}
 	for _, r := range sem.holders.Values() {
 		i := slices.Index(r.semaphores, sem)
 		if shareByChanged {
 			r.lease = new(*r.lease) // Other goroutines may be reading the old lease.
 			r.lease.Permits = slices.Clone(r.lease.Permits)
-			r.lease.Permits[i].Share = shareName(&sem.def, &r.lease.Holder, r.attributes)
+			r.lease.Permits[i].Tenant = tenantName(&sem.def, &r.lease.Holder, r.attributes)
 			qs.changes.markLeaseDirty(r)
 		}
-		qs.addSharePermits(sem, r, r.heldOrCooling(i))
+		qs.addTenantPermits(sem, r, r.heldOrCooling(i))
 	}
 }
 
@@ -442,11 +444,11 @@ func (qs *queues) recountShares(sem *semaphore, shareByChanged bool) {
 // A fixed part of MaxWaiters for each share would refuse a lone tenant although the queue has room. And if new shares
 // could exceed MaxWaiters, the queue would have no bound.
 func (sem *semaphore) waiterToDisplace(r *request) *request {
-	if sem.shares.count() == 0 {
+	if sem.tenants.count() == 0 {
 		return nil
 	}
-	longest, _ := sem.shares.active.Min()
-	if longest.waiting() <= sem.shares.of(r.lease.Permits[0].Share).waiting()+1 {
+	longest, _ := sem.tenants.active.Min()
+	if longest.waiting() <= sem.tenants.of(r.lease.Permits[0].Tenant).waiting()+1 {
 		return nil
 	}
 	last := queueStart
@@ -458,16 +460,16 @@ func (sem *semaphore) waiterToDisplace(r *request) *request {
 	return last.r
 }
 
-func (ss *shares) status() (list []ShareStatus) {
+func (ss *tenantSet) status() (list []TenantStatus) {
 	if ss != nil {
-		ss.active.Scan(func(sh *share) bool {
-			list = append(list, ShareStatus{
+		ss.active.Scan(func(sh *tenant) bool {
+			list = append(list, TenantStatus{
 				Name:    sh.name,
 				Permits: sh.permits,
 				Waiting: sh.waiting(),
 				Max:     ss.sem.def.CapOf(sh.name),
 			})
-			return len(list) < SharesListed
+			return len(list) < TenantsListed
 		})
 	}
 	return list
