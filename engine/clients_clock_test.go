@@ -21,7 +21,7 @@ func TestAFollowerNeverUnderestimatesALeadersClockThatRunsFast(t *testing.T) {
 
 		for range 20 {
 			time.Sleep(330 * time.Millisecond)
-			got, want := follower.Clock(), leaderOf(leader).reign.Clock()
+			got, want := follower.Clock(), leaderOf(leader).leadership.Clock()
 			if got < want || got > want+time.Millisecond {
 				t.Fatalf("Clock() = %v, want the leader's %v or up to 1ms more", got, want)
 			}

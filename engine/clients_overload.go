@@ -74,7 +74,7 @@ var ErrNodesFull = &Error{
 // Full reports that this server leads and refuses new requests with ErrNodesFull.
 func (e *Engine) Full() bool {
 	l := leaderOf(e)
-	return l != nil && l.reign.Full()
+	return l != nil && l.leadership.Full()
 }
 
 // applyMemoryPressure keeps the state from growing while the nodes are full. It also passes on which user may take no
@@ -82,7 +82,7 @@ func (e *Engine) Full() bool {
 func (l *leader) applyMemoryPressure() {
 	frozenUser, _ := l.frozenUser.Load().(string)
 	l.state.FreezeMemory(frozenUser)
-	if l.reign.Full() {
+	if l.leadership.Full() {
 		l.state.RefuseNew(ErrNodesFull)
 	} else {
 		l.state.RefuseNew(nil)

@@ -149,7 +149,7 @@ func TestAReleaseDuringALongOutageTakesEffectAfterwards(t *testing.T) {
 		request.TTL = time.Hour
 		lease := requestLease(e, request, notRenewed).awaitGrant(t)
 		wire.Set(quorumtest.Silence)
-		time.Sleep(6 * time.Second) // The reign ends, so no leader sees the release.
+		time.Sleep(6 * time.Second) // The leadership ends, so no leader sees the release.
 
 		if _, err := e.Release(t.Context(), "db", lease.Secret, 0); !errors.Is(err, ErrNoLeader) {
 			t.Fatalf("Release during the outage: got %v, want ErrNoLeader", err)

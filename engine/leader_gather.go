@@ -10,7 +10,7 @@ import (
 )
 
 // Most waiters are not stored, so a new leader begins without them and the servers resend them. If it granted at once,
-// the server that reconnects first would win, whoever had waited longest. So a reign begins with a short gathering, in
+// the server that reconnects first would win, whoever had waited longest. So a leadership begins with a short gathering, in
 // which semaphores that had waiters grant nothing.
 //
 // Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c
@@ -28,7 +28,7 @@ const (
 	reconnectHere = 150 * time.Millisecond
 )
 
-// gathering is the start of a reign, in which the waiters of the last leader come in. See semaphore.State.Gather.
+// gathering is the start of a leadership, in which the waiters of the last leader come in. See semaphore.State.Gather.
 type gathering struct {
 	active      bool
 	began       time.Duration
@@ -40,7 +40,7 @@ type gathering struct {
 // beginGathering is called with the state of the last leader in l.values. self is the ID of this server.
 func (l *leader) beginGathering(self string) {
 	followers := strings.Fields(l.values[followersKey])
-	l.gathering = gathering{active: true, began: l.reign.Clock(), minDuration: reconnectElsewhere}
+	l.gathering = gathering{active: true, began: l.leadership.Clock(), minDuration: reconnectElsewhere}
 	if len(followers) == 0 {
 		l.gathering.minDuration = reconnectHere
 	}

@@ -13,24 +13,24 @@ import (
 // raiseFences makes a new leader's fences grow even if the store was replaced by an empty or an older one. It raises
 // the stored fence to the nodes' Unix time, counted in 2^21 steps a second, and returns the term for State.Load.
 //
-// After a cold start, which may have lost the last fence, fences also begin no lower than term<<21. Other reigns get
+// After a cold start, which may have lost the last fence, fences also begin no lower than term<<21. Other leaderships get
 // the term 0, because quick elections push terms ahead of the clock.
 func (l *leader) raiseFences() (term int64) {
 	const fencesPerSecond = 1 << 21
-	now := l.reign.Time()
+	now := l.leadership.Time()
 	fenceByClock := now.Unix()*fencesPerSecond + int64(now.Nanosecond())*fencesPerSecond/int64(time.Second)
 	stored, _ := strconv.ParseInt(l.values["fence"], 10, 64) // A missing fence counts as 0.
 	l.values["fence"] = strconv.FormatInt(max(stored, fenceByClock), 10)
-	if l.reign.Why() == "cold_start" {
-		return l.reign.Term()
+	if l.leadership.Why() == "cold_start" {
+		return l.leadership.Term()
 	}
 	return 0
 }
 
-// load takes over the state with which the reign began.
+// load takes over the state with which the leadership began.
 func (l *leader) load() error {
 	term := l.raiseFences()
-	if err := l.state.Load(l.reign.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {
+	if err := l.state.Load(l.leadership.Clock(), term, l.values); errors.Is(err, semaphore.ErrDamaged) {
 		// This is a second guard, because package quorum has already checked the records.
 		return fmt.Errorf("%w (%w): run `permitd restore`, with a backup if you have one", quorum.ErrDamaged, err)
 	} else if err != nil {
@@ -41,7 +41,7 @@ func (l *leader) load() error {
 		l.cfg.Log.Warn("this server lacks the time zone of a quota, and counts it in UTC: "+
 			"change the zone to a standard name such as Asia/Tokyo", "zone", zone, "semaphore", name)
 	}
-	if l.reign.SkippedPause() && l.cfg.SkippedPause != nil {
+	if l.leadership.SkippedPause() && l.cfg.SkippedPause != nil {
 		l.cfg.SkippedPause()
 	}
 	if l.values[quorum.KeyIncomplete] != "" { // A cold start or a restore may have lost committed changes.
@@ -60,8 +60,8 @@ func (l *leader) load() error {
 // warnOfLoss tells the operator if a recovery has found no state, or an old one in which a limit may be too high.
 func (l *leader) warnOfLoss() {
 	var warning string
-	switch from := l.reign.Outdated(); {
-	case l.reign.LostAll():
+	switch from := l.leadership.Outdated(); {
+	case l.leadership.LostAll():
 		warning = "a recovery found no data and left the cluster empty, without semaphores, policies or leases: " +
 			"stop the servers and run `permitd restore` with a backup, or import your definitions again"
 	case !from.IsZero():

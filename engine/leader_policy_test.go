@@ -112,9 +112,9 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 	})
 }
 
-// The reign ends while a policy runs, which then fails for lack of a leader. The loop is busy meanwhile, and afterwards
+// The leadership ends while a policy runs, which then fails for lack of a leader. The loop is busy meanwhile, and afterwards
 // picks at random between its inbox and its end. So the test repeats that.
-func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) {
+func TestAPolicyThatFailsAfterItsLeadershipIsAskedAgainByTheNextLeader(t *testing.T) {
 	for range 16 {
 		synctest.Test(t, func(t *testing.T) {
 			resumePolicy, resumeLoop := make(chan struct{}), make(chan struct{})
@@ -135,7 +135,7 @@ func TestAPolicyThatFailsAfterItsReignIsAskedAgainByTheNextLeader(t *testing.T) 
 			old.push(inboxItem{step: func(time.Duration) { <-resumeLoop }})
 
 			wire.Set(quorumtest.Silence)
-			<-old.reign.Done()
+			<-old.leadership.Done()
 			wire.Set(nil)
 			close(resumePolicy)
 			synctest.Wait()

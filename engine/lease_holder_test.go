@@ -187,7 +187,7 @@ func TestARenewalThatFailedInAnOutageIsForgotten(t *testing.T) {
 		e := open(t, Config{Nodes: nodes})
 		lease := requestLease(e, mutexRequest("db", noWait), notRenewed).awaitGrant(t)
 		wire.Set(quorumtest.Silence)
-		time.Sleep(5 * time.Second) // The reign ends.
+		time.Sleep(5 * time.Second) // The leadership ends.
 
 		if _, err := e.Renew(t.Context(), "", lease.Secret, time.Hour); !errors.Is(err, ErrNoLeader) {
 			t.Fatalf("got %v, want ErrNoLeader", err)

@@ -8,7 +8,7 @@ import (
 
 // Meter records what the leader does, for metrics. It is called from the leader's loops and must not block.
 type Meter interface {
-	// Elected is called when this server becomes the leader. quorum.Reign.Why lists the reasons.
+	// Elected is called when this server becomes the leader. quorum.Leadership.Why lists the reasons.
 	Elected(why string)
 	// Committed is called for each batch, with the time from its decision until a quorum of the nodes had it.
 	Committed(took time.Duration)

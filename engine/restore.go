@@ -13,7 +13,7 @@ import (
 // Snapshot returns a copy of the committed state, for quorum.WriteBackup. It fails with ErrNotLeader on other servers.
 func (e *Engine) Snapshot(ctx context.Context) (quorum.Image, error) {
 	return runOnLeader(ctx, e, waitForCommit, func(l *leader, _ time.Duration) (quorum.Image, error) {
-		return l.reign.Snapshot(), nil
+		return l.leadership.Snapshot(), nil
 	})
 }
 

@@ -98,7 +98,7 @@ func (e *Engine) RotateSecret(ctx context.Context) error {
 	replaced := false
 	// The step blocks the loop, so nothing more is granted under the old secret.
 	l.push(inboxItem{step: func(now time.Duration) {
-		replaced = l.reign.ReplaceSecret(rotated(e.keyring(), l.state, now))
+		replaced = l.leadership.ReplaceSecret(rotated(e.keyring(), l.state, now))
 	}})
 	select {
 	case <-l.retired:

@@ -12,7 +12,7 @@ import (
 // A leader writes only the newest storage format, so it must not serve while the nodes are labelled with an older one.
 // A server of that older format could become the next leader, and would misread the records.
 //
-// Say the nodes have format 4, and this server is elected. In that reign it loads no state and applies no command. It
+// Say the nodes have format 4, and this server is elected. In that leadership it loads no state and applies no command. It
 // gives the other servers serversConnectWithin to connect, and each names the newest format that it knows. If all know
 // format 6, this server relabels the nodes in a second election, and serves. The followers then resend their commands,
 // as after any failover. Otherwise this server fails, and leaves the nodes to the others.
@@ -47,33 +47,33 @@ func (e *Engine) Format() int { return e.quorum.Format() }
 // Ready returns that reason, and all requests end with ErrNoLeader.
 func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
-// relabelling is a reign in an older storage format.
+// relabelling is a leadership in an older storage format.
 type relabelling struct {
-	ctx               context.Context // ctx ends with the reign.
+	ctx               context.Context // ctx ends with the leadership.
 	outdatedFollowers chan struct{}   // outdatedFollowers signals that a follower cannot read the newest format.
 }
 
-// relabel ends a reign in an older storage format. It upgrades the format, unless an outdated server connects first.
-func (e *Engine) relabel(reign *quorum.Reign) {
+// relabel ends a leadership in an older storage format. It upgrades the format, unless an outdated server connects first.
+func (e *Engine) relabel(leadership *quorum.Leadership) {
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
 	r := &relabelling{ctx: ctx, outdatedFollowers: make(chan struct{}, 1)}
 	e.relabelling.Store(r)
 	defer e.relabelling.Store(nil)
 	select {
-	case <-reign.Done():
+	case <-leadership.Done():
 	case <-r.outdatedFollowers:
-		reign.Fail(fmt.Errorf("the nodes keep storage format %d, because another server cannot read format %d: "+
+		leadership.Fail(fmt.Errorf("the nodes keep storage format %d, because another server cannot read format %d: "+
 			"upgrade or stop all servers that are so old, and start this one again",
-			reign.Format(), quorum.NewestFormat()))
+			leadership.Format(), quorum.NewestFormat()))
 	case <-time.After(serversConnectWithin):
-		e.cfg.Log.Info("upgrading the storage format", "from", reign.Format(), "to", quorum.NewestFormat())
-		reign.Upgrade()
+		e.cfg.Log.Info("upgrading the storage format", "from", leadership.Format(), "to", quorum.NewestFormat())
+		leadership.Upgrade()
 	}
 }
 
 // checkFollower signals outdatedFollowers if the first message of a follower shows that it is outdated. It drops the
-// follower's commands, and returns when the connection or the reign ends.
+// follower's commands, and returns when the connection or the leadership ends.
 func (r *relabelling) checkFollower(conn Conn, follower *sender) error {
 	stopWatching := context.AfterFunc(r.ctx, func() { _ = conn.Close() }) // Closing conn ends Receive.
 	defer stopWatching()

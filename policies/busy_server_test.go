@@ -276,7 +276,7 @@ func TestAStartThatIsTooMuchForTheInterpreterFailsOnlyTemporarily(t *testing.T) 
 	}
 }
 
-// A program joins an engine and a host by itself. In each round, another host replaces the policy, and a new reign
+// A program joins an engine and a host by itself. In each round, another host replaces the policy, and a new leadership
 // begins. A request then arrives before the program has called Lead again.
 func TestARequestBeforeLeadIsWeighedByTheVersionInForce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

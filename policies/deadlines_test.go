@@ -222,14 +222,14 @@ func TestAStartThatCannotRunInTheBackgroundKeepsNoSlot(t *testing.T) {
 	}
 }
 
-// reigningStore tells when the leader changes, and counts how often a host begins to read it.
-type reigningStore struct {
+// leadingStore tells when the leader changes, and counts how often a host begins to read it.
+type leadingStore struct {
 	*memoryStore
 	changed chan struct{}
 	reads   atomic.Int32
 }
 
-func (s *reigningStore) Leader() (engine.Leader, <-chan struct{}) {
+func (s *leadingStore) Leader() (engine.Leader, <-chan struct{}) {
 	s.reads.Add(1)
 	time.Sleep(time.Millisecond) // Concurrent requests arrive meanwhile.
 	return engine.Leader{}, s.changed
@@ -239,7 +239,7 @@ func (s *reigningStore) Leader() (engine.Leader, <-chan struct{}) {
 func TestRequestsReadThePoliciesOnceForEachChangeOfTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newFollowerHost(t, Config{Engine: Interpreter})
-		store := &reigningStore{memoryStore: &memoryStore{}, changed: make(chan struct{})}
+		store := &leadingStore{memoryStore: &memoryStore{}, changed: make(chan struct{})}
 		testenv.NoError(t, h.Lead(t.Context(), store))
 		changeLeader := func() {
 			close(store.changed)

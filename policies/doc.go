@@ -88,7 +88,7 @@
 //
 // P5. A request is weighed by the binding that it met on arrival, and by a version that was in force since then.
 // The engine copies that binding, and drops the answer to a cancelled or resent request. An upload installs its version
-// before it returns. Host.leaderChanged is closed before a new reign serves, and no runner is handed out from then
+// before it returns. Host.leaderChanged is closed before a new leadership serves, and no runner is handed out from then
 // until the policies have been read again. A waiter's server resends the decision to the next leader.
 // Only the closing time of builtin:hours also applies to waiters, by the current binding (hours.go).
 //
@@ -109,8 +109,8 @@
 //     to keep deadlines, or if an upload holds changeMu when Host.catchUp needs it.
 //   - A version's slots serve all its semaphores, and all shadows together have shadowCallsMax calls.
 //   - Nothing bounds the memory of all versions together.
-//   - P5 assumes that a reign's Done channel is closed by the time that its server has won another election.
-//   - A server's next reign waits for the policy calls of its last one.
+//   - P5 assumes that a leadership's Done channel is closed by the time that its server has won another election.
+//   - A server's next leadership waits for the policy calls of its last one.
 //   - A waiter that reconnects is weighed again.
 //   - A replay lacks the instance's earlier state and the server's timing.
 //

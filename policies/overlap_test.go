@@ -143,7 +143,7 @@ var storeChanges = map[string]hostCall{
 var otherCalls = map[string]hostCall{
 	"a binding":        bindingBeforeQ(engine.Binding{Name: "p", Config: "x"}),
 	"a pinned binding": bindingBeforeQ(engine.Binding{Name: "p", Version: oldestOfP}),
-	"a new reign":      func(ctx context.Context, h leading) (any, error) { return nil, h.Lead(ctx, h.store) },
+	"a new leadership": func(ctx context.Context, h leading) (any, error) { return nil, h.Lead(ctx, h.store) },
 	"a download": func(ctx context.Context, h leading) (any, error) {
 		module, err := h.Module(ctx, "p", oldestOfP)
 		return sumOf(module), err
@@ -297,7 +297,7 @@ func TestOverlappingCallsActAsIfOneCameAfterTheOther(t *testing.T) {
 	calls := maps.Clone(storeChanges)
 	maps.Copy(calls, otherCalls)
 	for name, slow := range calls {
-		others := []string{"an upload", "a deletion", "a new reign"}
+		others := []string{"an upload", "a deletion", "a new leadership"}
 		if storeChanges[name] != nil {
 			others = append(others, "a binding", "a pinned binding", "a request")
 		}

@@ -46,7 +46,7 @@ func newRivalHosts(t *testing.T) (h, rival *Host, store *interruptedStore) {
 
 // A server leads for the second time, and another leader has replaced the policy in between. Until the server has read
 // the store again, a request must wait, and must not be decided by the old version.
-func TestAPolicyOfAnEarlierReignDecidesNothing(t *testing.T) {
+func TestAPolicyOfAnEarlierLeadershipDecidesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, rival, store := newRivalHosts(t)
 		mustPut(t, rival, "p", constantPolicy(2))

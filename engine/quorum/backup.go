@@ -23,13 +23,13 @@ type backupHeader struct {
 var ErrNotBackup = errors.New("not a file of `permitd backup`")
 
 // Snapshot copies the state as of the newest batch. That is committed once a batch written after the call is.
-func (reign *Reign) Snapshot() Image {
-	reign.s.mu.Lock()
-	defer reign.s.mu.Unlock()
-	h := reign.s.history
+func (leadership *Leadership) Snapshot() Image {
+	leadership.s.mu.Lock()
+	defer leadership.s.mu.Unlock()
+	h := leadership.s.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	cluster := label{nodes: reign.s.nodeList, format: reign.format}.String()
+	cluster := label{nodes: leadership.s.nodeList, format: leadership.format}.String()
 	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
 }
 

@@ -8,7 +8,7 @@ import (
 
 // An election reads one node only, so the leader verifies all nodes in the background, one at a time. That is a scrub.
 const (
-	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a reign, and after an interrupted scrub.
+	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a leadership, and after an interrupted scrub.
 	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
 	// scrubStallTimeout is how long there may be no commit before a scrub gives way to writes.
 	scrubStallTimeout = heartbeatEvery + 3*tickEvery
@@ -24,7 +24,7 @@ func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
 		s.mu.Unlock()
 		return nil
 	}
-	p := s.reign.vote
+	p := s.leadership.vote
 	nc.integrity.scrubbing = true
 	nc.integrity.scrubAt = time.Now().Add(scrubAfter)
 	s.mu.Unlock()
@@ -59,11 +59,11 @@ func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
 // canScrub reports whether the node takes this server's writes, and a quorum does so without it. The caller must hold
 // Server.mu.
 func (nc *nodeConn) canScrub() bool {
-	reign := nc.s.reign
+	leadership := nc.s.leadership
 	takesWrites := func(o *nodeConn) bool {
-		inTerm := o.ballot.term == reign.vote.Term && o.acknowledged >= reign.termStartBatch
+		inTerm := o.ballot.term == leadership.vote.Term && o.acknowledged >= leadership.termStartBatch
 		return inTerm && o.ballot.intact && !o.loading
 	}
-	redundant := reign != nil && takesWrites(nc) && nc.s.countNodes(takesWrites) > nc.s.quorum
-	return redundant && len(nc.calls) == 0 && time.Since(reign.progressAt) < scrubStallTimeout
+	redundant := leadership != nil && takesWrites(nc) && nc.s.countNodes(takesWrites) > nc.s.quorum
+	return redundant && len(nc.calls) == 0 && time.Since(leadership.progressAt) < scrubStallTimeout
 }

@@ -4,7 +4,7 @@
 //
 // Elections and replication follow Raft; recovery does not, because the nodes are passive and may lose their data.
 // engine/SAFETY.md specifies the protocol, and argues why it is safe. Comments here use its terms, and cite its rules
-// as R1 to R7. It also maps names such as [Promise], [Reign] and [Skip] to those terms. engine/LIVENESS.md explains the
+// as R1 to R7. It also maps names such as [Promise], [Leadership] and [Skip] to those terms. engine/LIVENESS.md explains the
 // timeouts. The "state machine" is the caller's Config.Lead, which gives the keys and values their meaning.
 //
 // # Files
@@ -12,7 +12,7 @@
 // quorum.go has Server. The prefix of most other files is their topic, and a test stands beside its source:
 //
 //	node      what a node must do, and the simplest such node
-//	reign     how the leader makes and commits batches, and keeps the latest ones
+//	leadership     how the leader makes and commits batches, and keeps the latest ones
 //	nodeconn  how batches reach one node, and that node's status
 //	election  when an election begins and how it runs; its decisions are pure functions in internal/election
 //	loss      the recovery from data loss, and when its pause is skipped

@@ -48,20 +48,20 @@ func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Promise, part []En
 }
 
 // SetSolo stores on the nodes whether no other server is connected to this one. After some seconds of that, another
-// server takes over. A reign that never calls SetSolo is never replaced for this reason.
-func (reign *Reign) SetSolo(solo bool) {
-	reign.s.mu.Lock()
-	defer reign.s.mu.Unlock()
-	if solo != reign.solo {
-		reign.solo = solo
-		reign.write([]Entry{reign.leaderEntry()}, nil)
+// server takes over. A leadership that never calls SetSolo is never replaced for this reason.
+func (leadership *Leadership) SetSolo(solo bool) {
+	leadership.s.mu.Lock()
+	defer leadership.s.mu.Unlock()
+	if solo != leadership.solo {
+		leadership.solo = solo
+		leadership.write([]Entry{leadership.leaderEntry()}, nil)
 	}
 }
 
-// leaderEntry returns the entry KeyLeader for this reign. The caller must hold Server.mu.
-func (reign *Reign) leaderEntry() Entry {
-	value := fmt.Sprint(reign.firstTerm, " ", reign.s.cfg.ID, " ", reign.s.secret, " ", reign.announce)
-	if reign.solo {
+// leaderEntry returns the entry KeyLeader for this leadership. The caller must hold Server.mu.
+func (leadership *Leadership) leaderEntry() Entry {
+	value := fmt.Sprint(leadership.firstTerm, " ", leadership.s.cfg.ID, " ", leadership.s.secret, " ", leadership.announce)
+	if leadership.solo {
 		value = soloMark + value
 	}
 	return Entry{KeyLeader, value}

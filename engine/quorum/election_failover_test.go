@@ -44,12 +44,12 @@ func withLatency(rtt, perPage time.Duration) func(*quorum.Config) {
 	}
 }
 
-// sendReignsTo sends the reigns of several servers to one channel.
-func sendReignsTo(reigns chan *quorum.Reign) func(*quorum.Config) {
+// sendLeadershipsTo sends the leaderships of several servers to one channel.
+func sendLeadershipsTo(leaderships chan *quorum.Leadership) func(*quorum.Config) {
 	return func(cfg *quorum.Config) {
-		cfg.Lead = func(reign *quorum.Reign) {
-			reigns <- reign
-			<-reign.Done()
+		cfg.Lead = func(leadership *quorum.Leadership) {
+			leaderships <- leadership
+			<-leadership.Done()
 		}
 	}
 }
@@ -63,9 +63,9 @@ func fillerEntries(n int) (entries []quorum.Entry) {
 }
 
 // cutOffNodeByNode silences a leader's wires between its writes, so that each node has one batch more than the last.
-func (r *server) cutOffNodeByNode(reign *quorum.Reign) {
+func (r *server) cutOffNodeByNode(leadership *quorum.Leadership) {
 	for _, wire := range r.wires {
-		reign.Write(nil, nil)
+		leadership.Write(nil, nil)
 		synctest.Wait()
 		wire.Set(quorumtest.Silence)
 	}
@@ -92,22 +92,22 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3)
-				reigns := make(chan *quorum.Reign, 100)
+				leaderships := make(chan *quorum.Leadership, 100)
 				old := c.start("old")
 				defer old.Close()
-				reign := old.awaitReign(t)
-				write(t, reign, fillerEntries(test.entries)...)
+				leadership := old.awaitLeadership(t)
+				write(t, leadership, fillerEntries(test.entries)...)
 				for i := range test.followers {
-					defer c.start(fmt.Sprint("r", i), withLatency(test.rtt, test.perPage), sendReignsTo(reigns)).Close()
+					defer c.start(fmt.Sprint("r", i), withLatency(test.rtt, test.perPage), sendLeadershipsTo(leaderships)).Close()
 					time.Sleep(rand.N(250 * ms))
 				}
 				time.Sleep(2 * time.Second)
 
-				old.cutOffNodeByNode(reign) // So one node must be reloaded, too.
+				old.cutOffNodeByNode(leadership) // So one node must be reloaded, too.
 				killed := time.Now()
 
 				select {
-				case next := <-reigns:
+				case next := <-leaderships:
 					t.Log(time.Since(killed))
 					if got := len(next.State()); got < test.entries {
 						t.Errorf("%d entries are left, want at least %d", got, test.entries)
@@ -116,7 +116,7 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 					t.Fatal("no leader within", test.within)
 				}
 				time.Sleep(5 * time.Second)
-				if len(reigns) > 0 {
+				if len(leaderships) > 0 {
 					t.Error("the new leader was replaced")
 				}
 			})
@@ -129,35 +129,35 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 func TestALeaderIsReplacedOnlyIfNobodyReachesItAndNotForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		reigns := make(chan *quorum.Reign, 100)
+		leaderships := make(chan *quorum.Leadership, 100)
 		for _, name := range []string{"a", "b"} {
-			defer c.start(name, sendReignsTo(reigns)).Close()
+			defer c.start(name, sendLeadershipsTo(leaderships)).Close()
 			time.Sleep(2 * time.Second)
 		}
-		reign := <-reigns
+		leadership := <-leaderships
 		for range 2 { // A leader that is reached again makes room for a second round of attempts.
-			reign.SetSolo(false)
+			leadership.SetSolo(false)
 			time.Sleep(time.Minute)
-			if len(reigns) > 0 {
+			if len(leaderships) > 0 {
 				t.Fatal("a leader that is reached was replaced")
 			}
 
 			// Each of the two servers takes over once from a leader that nobody reaches.
 			for range 2 {
-				reign.SetSolo(true)
+				leadership.SetSolo(true)
 				time.Sleep(5 * time.Second)
-				if len(reigns) != 1 {
-					t.Fatalf("%d servers took over, want 1", len(reigns))
+				if len(leaderships) != 1 {
+					t.Fatalf("%d servers took over, want 1", len(leaderships))
 				}
-				reign = <-reigns
-				if reign.Why() != "unreachable" {
-					t.Errorf("the cause of the election is %q, want unreachable", reign.Why())
+				leadership = <-leaderships
+				if leadership.Why() != "unreachable" {
+					t.Errorf("the cause of the election is %q, want unreachable", leadership.Why())
 				}
 			}
 
-			reign.SetSolo(true)
+			leadership.SetSolo(true)
 			time.Sleep(time.Minute)
-			if len(reigns) > 0 {
+			if len(leaderships) > 0 {
 				t.Fatal("servers that do not reach each other go on taking turns")
 			}
 		}
@@ -179,10 +179,10 @@ func TestAServerThatCallersReachGetsOneMoreChallenge(t *testing.T) {
 			servers := map[rune]*server{}
 			for _, name := range "ab" {
 				servers[name] = c.start(string(name), func(cfg *quorum.Config) {
-					cfg.Lead = func(reign *quorum.Reign) {
+					cfg.Lead = func(leadership *quorum.Leadership) {
 						leaders <- string(name)
-						reign.SetSolo(true)
-						<-reign.Done()
+						leadership.SetSolo(true)
+						<-leadership.Done()
 					}
 				})
 				defer servers[name].Close()
@@ -215,16 +215,16 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 		c := newCluster(t, 3)
 		a := c.start("a")
 		defer a.Close()
-		reign := a.awaitReign(t)
+		leadership := a.awaitLeadership(t)
 		b := c.start("b")
 		defer b.Close()
 		time.Sleep(2 * time.Second)
 		leader, _ := b.Leader()
 
 		b.Suspect(leader)
-		reign.Reassure()
+		leadership.Reassure()
 		time.Sleep(time.Minute)
-		if len(b.reigns) > 0 {
+		if len(b.leaderships) > 0 {
 			t.Fatal("a leader that writes was replaced")
 		}
 
@@ -233,7 +233,7 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 		}
 		b.Suspect(leader)
 		time.Sleep(300 * time.Millisecond)
-		if len(b.reigns) == 0 {
+		if len(b.leaderships) == 0 {
 			t.Error("a dead leader was not replaced")
 		}
 	})
@@ -242,11 +242,11 @@ func TestASuspectedLeaderIsReplacedQuicklyUnlessItKeepsWriting(t *testing.T) {
 func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		reigns := make(chan *quorum.Reign, 100)
+		leaderships := make(chan *quorum.Leadership, 100)
 		old := c.start("old")
-		old.awaitReign(t)
+		old.awaitLeadership(t)
 		for i := range 3 { // Each server is nearest to another node, and so gets one vote.
-			r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
+			r := c.start(fmt.Sprint("r", i), sendLeadershipsTo(leaderships))
 			defer r.Close()
 			for n, wire := range r.wires {
 				wire.Set(func(_ context.Context, op string, deliver func() error) error {
@@ -262,8 +262,8 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 		old.Close()
 		time.Sleep(500 * time.Millisecond) // This is well below the election timeout of 1.5 s.
 
-		if len(reigns) != 1 {
-			t.Errorf("%d leaders, want 1", len(reigns))
+		if len(leaderships) != 1 {
+			t.Errorf("%d leaders, want 1", len(leaderships))
 		}
 	})
 }
@@ -287,7 +287,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3)
-				reigns := make(chan *quorum.Reign, 100)
+				leaderships := make(chan *quorum.Leadership, 100)
 				slowReload := func(ctx context.Context, op string, deliver func() error) error {
 					if op == "put" {
 						time.Sleep(test.sending)
@@ -297,9 +297,9 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 				}
 				var former []*server
 				for i := range test.leaders {
-					r := c.start(fmt.Sprint("r", i), sendReignsTo(reigns))
+					r := c.start(fmt.Sprint("r", i), sendLeadershipsTo(leaderships))
 					defer r.Close()
-					write(t, <-reigns, fillerEntries(6000)...)
+					write(t, <-leaderships, fillerEntries(6000)...)
 					for _, w := range r.wires {
 						w.Set(quorumtest.Silence)
 					}
@@ -317,7 +317,7 @@ func TestFormerLeadersDoNotInterruptEachOthersColdStart(t *testing.T) {
 				}
 
 				select {
-				case <-reigns:
+				case <-leaderships:
 				case <-time.After(30 * time.Second):
 					t.Errorf("nobody leads after 30s: %+v", former[0].Nodes())
 				}
@@ -333,14 +333,14 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		c := newCluster(t, 3)
 		old := c.start("old")
 		defer old.Close()
-		reign := old.awaitReign(t)
-		write(t, reign, fillerEntries(10_000)...)
+		leadership := old.awaitLeadership(t)
+		write(t, leadership, fillerEntries(10_000)...)
 		next := c.start("next", withLatency(rtt, perPage))
 		defer next.Close()
 		time.Sleep(2 * time.Second)
 
 		// The last node has the newest batch, which was never committed, and it acts as if a rival had its vote.
-		old.cutOffNodeByNode(reign)
+		old.cutOffNodeByNode(leadership)
 		killed := time.Now()
 		next.wires[2].Set(func(_ context.Context, op string, deliver func() error) error {
 			if op == "promise" {
@@ -351,7 +351,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		time.Sleep(5 * time.Second)
 		next.wires[2].Set(latency(rtt/5, perPage))
 
-		reign = next.awaitReign(t)
+		leadership = next.awaitLeadership(t)
 		if took := time.Since(killed); took > 15*time.Second {
 			t.Errorf("the failover took %v, want at most 15s, which is enough to read the state once", took)
 		}
@@ -359,7 +359,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		// The late node has joined, so the leader can do without another one.
 		time.Sleep(5 * time.Second)
 		next.wires[0].Set(quorumtest.Silence)
-		write(t, reign, fillerEntries(1)...)
+		write(t, leadership, fillerEntries(1)...)
 	})
 }
 
@@ -367,7 +367,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 // late has not polled since, so its next poll shows both the resignation and the new vote.
 func (c *cluster) beginHandover() (successor, late *server) {
 	old := c.start("old")
-	old.awaitReign(c.t)
+	old.awaitLeadership(c.t)
 	successor = c.start("successor", withLatency(time.Millisecond, time.Second))
 	late = c.start("late")
 	synctest.Sleep(time.Second)
@@ -388,9 +388,9 @@ func TestAFollowerThatSeesAResignationLateLeavesTheSuccessorAlone(t *testing.T) 
 
 		time.Sleep(10 * time.Second)
 
-		if len(successor.reigns) != 1 || len(late.reigns) != 0 {
+		if len(successor.leaderships) != 1 || len(late.leaderships) != 0 {
 			t.Errorf("the successor led %d times and the late follower %d times, want 1 and 0",
-				len(successor.reigns), len(late.reigns))
+				len(successor.leaderships), len(late.leaderships))
 		}
 	})
 }
@@ -421,7 +421,7 @@ func TestASuccessorThatDiesInAHandoverIsReplaced(t *testing.T) {
 					defer next.Close()
 				}
 				began := time.Now()
-				next.awaitReign(t)
+				next.awaitLeadership(t)
 
 				if took := time.Since(began); took > test.within {
 					t.Errorf("the election took %v, want at most %v", took, test.within)

@@ -51,7 +51,7 @@ func (nc *nodeConn) pollSoon() {
 }
 
 // Suspect records that the leader's port refuses connections, within a second after a connection to it has ended.
-// Unless the leader keeps writing (see Reign.Reassure), an election starts after about 200 ms.
+// Unless the leader keeps writing (see Leadership.Reassure), an election starts after about 200 ms.
 func (s *Server) Suspect(leader Leader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,20 +60,20 @@ func (s *Server) Suspect(leader Leader) {
 	s.startFastPolls()
 }
 
-// Reassure writes fast heartbeats for three seconds, or until the reign is over, and then returns. Call it when a
+// Reassure writes fast heartbeats for three seconds, or until the leadership is over, and then returns. Call it when a
 // follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning.
-func (reign *Reign) Reassure() {
+func (leadership *Leadership) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {
-		case <-reign.done:
+		case <-leadership.done:
 			return
 		case <-time.After(fastHeartbeatEvery):
 		}
-		reign.s.mu.Lock()
-		if time.Since(reign.s.history.writtenAt) >= fastHeartbeatEvery {
-			reign.write(nil, nil)
+		leadership.s.mu.Lock()
+		if time.Since(leadership.s.history.writtenAt) >= fastHeartbeatEvery {
+			leadership.write(nil, nil)
 		}
-		reign.s.mu.Unlock()
+		leadership.s.mu.Unlock()
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 // openSelf returns the server "self" on these nodes. It holds an election only when a test calls Elect.
 func openSelf(t *testing.T, nodes ...Node) *Server {
 	r, err := OpenByHand(Config{
-		ID: "self", Announce: "http://self", Nodes: nodes, Lead: func(reign *Reign) { <-reign.Done() },
+		ID: "self", Announce: "http://self", Nodes: nodes, Lead: func(leadership *Leadership) { <-leadership.Done() },
 		Now: func() time.Duration { return time.Duration(time.Now().UnixNano()) },
 	})
 	testenv.NoError(t, err)

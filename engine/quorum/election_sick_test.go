@@ -63,15 +63,15 @@ func (c *slowCluster) addFollower(name string) *slowServer {
 // longestPause writes for a while through each server that takes itself for the leader, and returns the longest time
 // without a commit.
 func (c *slowCluster) longestPause(during time.Duration) (longest time.Duration) {
-	reigns := []*quorum.Reign{c.reign}
+	leaderships := []*quorum.Leadership{c.leadership}
 	commits := make(chan time.Time, 1000)
 	last := time.Now()
 	for end := last.Add(during); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		for len(c.reigns) > 0 {
-			reigns = append(reigns, <-c.reigns)
+		for len(c.leaderships) > 0 {
+			leaderships = append(leaderships, <-c.leaderships)
 		}
-		for _, reign := range reigns {
-			reign.Write(nil, func() { commits <- time.Now() })
+		for _, leadership := range leaderships {
+			leadership.Write(nil, func() { commits <- time.Now() })
 		}
 		for len(commits) > 0 {
 			at := <-commits
@@ -165,7 +165,7 @@ func TestALeaderThatKeepsTakingNewTermsStays(t *testing.T) {
 			c.first.wires[0].Set(resetAt("write"))
 
 			select {
-			case <-c.reign.Done():
+			case <-c.leadership.Done():
 				t.Errorf("a follower that is %v away deposed the leader, want it to stay", followerDistance)
 			case <-time.After(time.Minute):
 			}

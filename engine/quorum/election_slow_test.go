@@ -30,10 +30,10 @@ const unlimited = 0
 type slowCluster struct {
 	*cluster
 	nodeUplinks []bottleneck
-	state       []quorum.Entry // state is what every leader must have.
-	first       *slowServer    // first is the first leader.
-	reign       *quorum.Reign  // reign is the last one that awaitLeader has seen.
-	reigns      chan *quorum.Reign
+	state       []quorum.Entry     // state is what every leader must have.
+	first       *slowServer        // first is the first leader.
+	leadership  *quorum.Leadership // leadership is the last one that awaitLeader has seen.
+	leaderships chan *quorum.Leadership
 }
 
 type slowServer struct {
@@ -60,20 +60,20 @@ func goPolicy() []quorum.Entry { return sizedEntries("module/", 8, 256<<10) }
 // newSlowCluster returns a cluster that is still healthy, and whose first leader has committed the state.
 func newSlowCluster(t *testing.T, size int, state []quorum.Entry) *slowCluster {
 	c := &slowCluster{cluster: newCluster(t, size), nodeUplinks: make([]bottleneck, size)}
-	c.reigns = make(chan *quorum.Reign, 1000)
+	c.leaderships = make(chan *quorum.Leadership, 1000)
 	c.first = c.startWithBandwidth("first", unlimited)
 	c.awaitLeader(time.Minute)
-	write(t, c.reign, state...)
+	write(t, c.leadership, state...)
 	c.state = state
 	time.Sleep(10 * time.Second) // The leader verifies the nodes' states meanwhile, which reads all of them.
 	return c
 }
 
-// startWithBandwidth starts a server whose links share the bandwidth kbits. Its reigns go to c.reigns.
+// startWithBandwidth starts a server whose links share the bandwidth kbits. Its leaderships go to c.leaderships.
 func (c *slowCluster) startWithBandwidth(name string, kbits int64) *slowServer {
 	s := &slowServer{links: make([]bottleneck, c.size)}
 	s.uplink.kbits.Store(kbits)
-	s.server = c.start(name, sendReignsTo(c.reigns), func(cfg *quorum.Config) {
+	s.server = c.start(name, sendLeadershipsTo(c.leaderships), func(cfg *quorum.Config) {
 		for n, node := range cfg.Nodes {
 			cfg.Nodes[n] = &slowNode{Node: node, bottlenecks: []*bottleneck{&s.uplink, &s.links[n], &c.nodeUplinks[n]}}
 		}
@@ -88,18 +88,18 @@ func (c *slowCluster) slowDownNodes(kbits int64) {
 	}
 }
 
-// awaitLeader ends the test unless a new reign begins in time, and has the whole state.
+// awaitLeader ends the test unless a new leadership begins in time, and has the whole state.
 func (c *slowCluster) awaitLeader(within time.Duration) {
 	c.t.Helper()
 	began := time.Now()
 	select {
-	case c.reign = <-c.reigns:
-		c.t.Logf("a reign began after %v", time.Since(began))
+	case c.leadership = <-c.leaderships:
+		c.t.Logf("a leadership began after %v", time.Since(began))
 	case <-time.After(within):
 		c.t.Fatalf("got no leader, want one within %v", within)
 	}
 	for _, e := range c.state {
-		if got := c.reign.State()[e.Key]; got != e.Value {
+		if got := c.leadership.State()[e.Key]; got != e.Value {
 			c.t.Fatalf("the leader has %d bytes of %s, want %d", len(got), e.Key, len(e.Value))
 		}
 	}
@@ -164,7 +164,7 @@ func TestASlowServerDoesNotDeposeTheNewLeader(t *testing.T) {
 			c.awaitLeader(20 * time.Second)
 
 			select {
-			case <-c.reign.Done():
+			case <-c.leadership.Done():
 				t.Error("the healthy leader was deposed, want it to stay")
 			case <-time.After(10 * time.Second):
 			}
@@ -269,7 +269,7 @@ func TestALeaderThatIsTooSlowForOneBatchIsReplaced(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newSlowCluster(t, 3, leasesOf(10))
 			c.first.uplink.kbits.Store(1000)
-			c.reign.Write(goPolicy()[:1], nil)
+			c.leadership.Write(goPolicy()[:1], nil)
 			time.Sleep(3 * time.Second)
 
 			c.startWithBandwidth("healthy", unlimited)
@@ -342,9 +342,9 @@ func TestSlowNodesCostASmallMultipleOfTheTimeThatTheBytesNeed(t *testing.T) {
 		})
 		run("as much is written at once", func(t *testing.T, c *slowCluster) {
 			for _, e := range test.state {
-				c.reign.Write([]quorum.Entry{e}, nil)
+				c.leadership.Write([]quorum.Entry{e}, nil)
 			}
-			c.reign.Write([]quorum.Entry{{"last", "written"}}, nil)
+			c.leadership.Write([]quorum.Entry{{"last", "written"}}, nil)
 			time.Sleep(within)
 
 			if got := c.nodes[0].State()["last"]; got != "written" || !c.first.isLeader() {
@@ -390,7 +390,7 @@ func simulateSlowLinks(t *testing.T, seed uint64) {
 		c.first.slowDown(t, random)
 		within += time.Minute
 		for _, e := range state[random.IntN(len(state)):] {
-			c.reign.Write([]quorum.Entry{e}, nil)
+			c.leadership.Write([]quorum.Entry{e}, nil)
 		}
 	}
 	time.Sleep(time.Duration(random.IntN(4)) * time.Second) // The slow servers get a head start.
@@ -416,15 +416,15 @@ func (s *slowServer) slowDown(t *testing.T, random *rand.Rand) {
 }
 
 // awaitSteadyCommits ends the test unless writes begin to commit in time, and go on doing so for ten seconds. Each
-// reign that begins meanwhile must have the whole state.
+// leadership that begins meanwhile must have the whole state.
 func (c *slowCluster) awaitSteadyCommits(within time.Duration) {
 	began := time.Now()
 	var failedAt time.Duration // failedAt is the last time, since began, at which a write failed.
 	for time.Since(began) < failedAt+10*time.Second {
-		for len(c.reigns) > 0 {
+		for len(c.leaderships) > 0 {
 			c.awaitLeader(time.Second)
 		}
-		err := commit(c.reign, 5*time.Second)
+		err := commit(c.leadership, 5*time.Second)
 		if err != nil {
 			failedAt = time.Since(began)
 		}

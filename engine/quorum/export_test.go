@@ -41,8 +41,8 @@ func (m *Memory) Inspect(look func(state map[string]string)) {
 }
 
 // Committed returns the number of the newest committed batch.
-func (reign *Reign) Committed() int64 {
-	reign.s.mu.Lock()
-	defer reign.s.mu.Unlock()
-	return reign.committed
+func (leadership *Leadership) Committed() int64 {
+	leadership.s.mu.Lock()
+	defer leadership.s.mu.Unlock()
+	return leadership.committed
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Some rules apply only after a sequence of faults that TestSimulationOfDataLoss would hardly draw one by one. An
-// episode is such a sequence, with random choices. The simulation's checker judges each reign during it.
+// episode is such a sequence, with random choices. The simulation's checker judges each leadership during it.
 
 var episodes = []func(*lossRun){
 	(*lossRun).loseDataInALongOutage,

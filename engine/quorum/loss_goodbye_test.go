@@ -30,7 +30,7 @@ func (p *scriptedServer) retireAndStop(leader *scriptedServer, alter ...func(*qu
 	for _, change := range alter {
 		change(goodbye)
 	}
-	leader.lastReign.Dismiss(*goodbye)
+	leader.lastLeadership.Dismiss(*goodbye)
 	synctest.Wait()
 	p.crash()
 	leader.listFollowers()
@@ -135,7 +135,7 @@ func TestALeaderKeepsGoodbyesForAMinute(t *testing.T) {
 		for i := range 10 {
 			id := fmt.Sprint("follower", i)
 			leader.listFollowers(id)
-			leader.lastReign.Dismiss(quorum.Goodbye{ID: id, Leader: "leader"})
+			leader.lastLeadership.Dismiss(quorum.Goodbye{ID: id, Leader: "leader"})
 			leader.listFollowers()
 			time.Sleep(25 * time.Second)
 		}
@@ -216,7 +216,7 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 }
 
 // exchangeEvents reconnects a server. It and the leader then exchange their recovery events.
-// If a loss has had no pause, the leader begins a new reign with one.
+// If a loss has had no pause, the leader begins a new leadership with one.
 func (p *scriptedServer) exchangeEvents(leader *scriptedServer) {
 	p.reconnect(all...)
 	fromServer := p.MergeSkips(nil)
@@ -228,12 +228,12 @@ func (p *scriptedServer) exchangeEvents(leader *scriptedServer) {
 func (s *scenario) expectNoNewPause(returning *scriptedServer) {
 	s.Helper()
 	leader := s.onlyLeader()
-	leader.lastReign.EndRecoveryPause()
+	leader.lastLeadership.EndRecoveryPause()
 	leader.write(quorum.Entry{Key: quorum.KeyIncomplete}) // This deletes the mark of the loss, as the engine does.
 	returning.exchangeEvents(leader)
-	state := s.expectPause(0).lastReign.State()
+	state := s.expectPause(0).lastLeadership.State()
 	if !leader.isLeading() || s.nodes[a].State()[quorum.KeyIncomplete] != "" {
-		s.Errorf("got a new reign with %v, want the budgets to stay as they are", state)
+		s.Errorf("got a new leadership with %v, want the budgets to stay as they are", state)
 	}
 }
 
@@ -330,7 +330,7 @@ func TestAPauseDoesNotCoverALaterLossInASmallerTerm(t *testing.T) {
 		s.wipe(all...)
 		fresh := s.startServer("fresh")
 		witness.exchangeEvents(fresh)
-		if got := s.expectPauseAfterLoss(30 * time.Second).lastReign.Term(); got <= known[0].Term {
+		if got := s.expectPauseAfterLoss(30 * time.Second).lastLeadership.Term(); got <= known[0].Term {
 			s.Errorf("got the term %d, want one above that of the pause, %d", got, known[0].Term)
 		}
 	})

@@ -156,10 +156,10 @@ func (s *scenario) saveNodes() (rollBack func()) {
 	}
 }
 
-// rotate has the leader replace the signing secret. That ends its reign, so rotate also waits for the next election.
+// rotate has the leader replace the signing secret. That ends its leadership, so rotate also waits for the next election.
 func (p *scriptedServer) rotate(secret string) {
-	p.write() // This checks that the server leads, and updates lastReign.
-	p.lastReign.ReplaceSecret(secret)
+	p.write() // This checks that the server leads, and updates lastLeadership.
+	p.lastLeadership.ReplaceSecret(secret)
 	time.Sleep(time.Second)
 }
 
@@ -185,7 +185,7 @@ func TestTheSecretThatWasRotatedLaterSignsAfterALoss(t *testing.T) {
 				s.startServer("follower")
 				leader.crash()
 				rollBack()
-				if got := s.expectPause(0).lastReign.State()[quorum.KeySecret]; got != test.want {
+				if got := s.expectPause(0).lastLeadership.State()[quorum.KeySecret]; got != test.want {
 					s.Errorf("got the secret %q, want %q", got, test.want)
 				}
 			})
@@ -216,13 +216,13 @@ func TestAFollowerTakesTheEarlierSecretOfAWinnerThatKnewNoOther(t *testing.T) {
 // state is not outdated. The tolerance is the 2 s for which a leader that is cut off goes on writing heartbeats.
 func (s *scenario) expectOutdated(leader *scriptedServer, want time.Time) {
 	s.Helper()
-	if got := leader.lastReign.Outdated(); got.Sub(want).Abs() > 2*time.Second {
+	if got := leader.lastLeadership.Outdated(); got.Sub(want).Abs() > 2*time.Second {
 		s.Errorf("got a state that is outdated since %v, want %v", got, want)
 	}
 }
 
 // The first server is deposed, and follows the second for a minute. Then the second dies together with all data, so
-// the only state left is the one from the first reign.
+// the only state left is the one from the first leadership.
 func TestOutdatedReportsTheAgeOfAFormerLeadersState(t *testing.T) {
 	for name, interrupted := range map[string]bool{"at once": false, "after a reload that failed": true} {
 		t.Run(name, func(t *testing.T) {
@@ -265,11 +265,11 @@ func TestOnlyTheServerThatLedLastRulesOutAnOldSecret(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		_, second := s.twoLeaders()
 		second.reconnect(a, b)
-		if !s.expectPause(time.Hour).lastReign.SecretMayBeOld() {
+		if !s.expectPause(time.Hour).lastLeadership.SecretMayBeOld() {
 			s.Error("a former leader rules out an old secret, want it to doubt a state that it knows to be outdated")
 		}
 		s.wipe(all...)
-		if s.expectPause(time.Hour).lastReign.SecretMayBeOld() {
+		if s.expectPause(time.Hour).lastLeadership.SecretMayBeOld() {
 			s.Error("the last leader doubts its secret, want it to rule out an old one")
 		}
 	})

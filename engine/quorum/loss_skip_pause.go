@@ -28,7 +28,7 @@ const (
 type Skip = election.RecoveryEvent
 
 // tenure is the time in which, as far as it knows, this server has been the only writer of the state in its memory. It
-// can span several reigns, and ends when the server reads a state from a node or finds a loss.
+// can span several leaderships, and ends when the server reads a state from a node or finds a loss.
 type tenure struct {
 	since          int64         // since is its first term.
 	committedAt    time.Duration // committedAt is when a batch was last committed, on Config.Now.
@@ -38,7 +38,7 @@ type tenure struct {
 // knownServer is what a leader knows of another server.
 type knownServer struct {
 	notedAt time.Duration // notedAt is when it was last known to exist, on Config.Now.
-	retired bool          // retired says that it has stopped cleanly and need not vouch; see Reign.Dismiss.
+	retired bool          // retired says that it has stopped cleanly and need not vouch; see Leadership.Dismiss.
 }
 
 // noteServers notes that the servers with these IDs exist, and forgets those that no longer count. The caller must
@@ -99,7 +99,7 @@ func (s *Server) tenure() election.Tenure {
 
 // Goodbye is the last message of a stopping follower to its leader. A stopped follower cannot vouch after a loss of
 // data, which would force a pause. So it says in advance what it has seen. Callers only pass it on, as JSON, from
-// Server.Retire to Reign.Dismiss.
+// Server.Retire to Leadership.Dismiss.
 type Goodbye struct {
 	// ID names the follower.
 	ID string `json:"id"`
@@ -119,7 +119,7 @@ func (s *Server) Retire() *Goodbye {
 	if s.campaigning { // rule: a candidate says no goodbye
 		return nil
 	}
-	if s.reign != nil || s.leader.ID == "" { // rule: only a follower says goodbye
+	if s.leadership != nil || s.leader.ID == "" { // rule: only a follower says goodbye
 		return nil
 	}
 	s.retired = true
@@ -132,8 +132,8 @@ func (s *Server) Retire() *Goodbye {
 //
 // The goodbye counts only after a commit, because an unknown server might lead already, and the follower would have
 // been the one to report it. The commit proves that this leader still had the nodes' votes.
-func (reign *Reign) Dismiss(goodbye Goodbye) {
-	s := reign.s
+func (leadership *Leadership) Dismiss(goodbye Goodbye) {
+	s := leadership.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -141,10 +141,10 @@ func (reign *Reign) Dismiss(goodbye Goodbye) {
 		return
 	case goodbye.RivalTerm >= s.history.tenure.since: // rule: a follower that saw a rival must still vouch
 		return
-	case goodbye.Newest > reign.vote.Term: // rule: a follower that saw a newer term must still vouch
+	case goodbye.Newest > leadership.vote.Term: // rule: a follower that saw a newer term must still vouch
 		return
 	}
-	reign.write(nil, func() {
+	leadership.write(nil, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.knownServers[goodbye.ID] = knownServer{notedAt: s.cfg.Now(), retired: true}
@@ -181,15 +181,15 @@ func (s *Server) awaitKnownServers(ctx context.Context, p Promise, plan election
 	})
 }
 
-// SkippedPause reports that the reign began after the nodes had lost data, and that nothing was lost: this server had
+// SkippedPause reports that the leadership began after the nodes had lost data, and that nothing was lost: this server had
 // the whole state in its memory, and the others vouched for it.
-func (reign *Reign) SkippedPause() bool { return reign.loss.skippedPause }
+func (leadership *Leadership) SkippedPause() bool { return leadership.loss.skippedPause }
 
 // MergeSkips takes in the recovery events that another server knows of, and returns all that this server knows of
 // now, which are 8 at most. The caller must not change the result.
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
-// If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its reign.
+// If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its leadership.
 func (s *Server) MergeSkips(heard []Skip) []Skip {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -201,32 +201,32 @@ func (s *Server) MergeSkips(heard []Skip) []Skip {
 func (s *Server) mergeEvents(heard ...election.RecoveryEvent) {
 	s.recoveryEvents = election.MergeEvents(s.recoveryEvents, heard)
 	s.commits = election.RecordHiddenCommits(s.recoveryEvents, s.commits)
-	serves := s.reign != nil && s.reign.leads && !s.reign.resigned
+	serves := s.leadership != nil && s.leadership.leads && !s.leadership.resigned
 	if serves && election.UncoveredTTL(s.recoveryEvents) > 0 { // rule: a hidden loss causes a pause
-		s.reign.pauseLate()
+		s.leadership.pauseLate()
 	}
 }
 
 // MergeSkips is Server.MergeSkips of the server that leads.
-func (reign *Reign) MergeSkips(heard []Skip) []Skip { return reign.s.MergeSkips(heard) }
+func (leadership *Leadership) MergeSkips(heard []Skip) []Skip { return leadership.s.MergeSkips(heard) }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
-// of the reign. The next reign then begins with the pause and with empty budgets, whoever leads. The caller must hold
+// of the leadership. The next leadership then begins with the pause and with empty budgets, whoever leads. The caller must hold
 // Server.mu.
-func (reign *Reign) pauseLate() {
-	s := reign.s
+func (leadership *Leadership) pauseLate() {
+	s := leadership.s
 	s.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
 	plan := election.PlanLatePause(s.snapshot(), s.recoveryEvents)
-	term := election.LastTerm(reign.vote.Term, s.recoveryEvents)
+	term := election.LastTerm(leadership.vote.Term, s.recoveryEvents)
 	pause := election.Paused(term, election.UncoveredTTL(s.recoveryEvents))
-	entries := append(s.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(s.pauseEnd(reign.Clock(), plan))})
-	reign.write(entries, func() {
+	entries := append(s.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(s.pauseEnd(leadership.Clock(), plan))})
+	leadership.write(entries, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.mergeEvents(pause)
-		reign.end("it begins anew with a pause")
+		leadership.end("it begins anew with a pause")
 		signal(s.wake)
 	})
-	reign.resigned = true
+	leadership.resigned = true
 }

@@ -121,11 +121,11 @@ func (s *scenario) restartNodes() {
 func (s *scenario) expectSkippedPause(want *scriptedServer) {
 	s.Helper()
 	leader := s.expectPause(0)
-	state := leader.lastReign.State()
+	state := leader.lastLeadership.State()
 	if leader != want {
 		s.Errorf("%s leads, want %s", leader.name, want.name)
 	}
-	if !leader.lastReign.SkippedPause() {
+	if !leader.lastLeadership.SkippedPause() {
 		s.Errorf("%s has skipped no pause, want it to", leader.name)
 	}
 	if state["x"] != "new" || state[quorum.KeyIncomplete] != "" {
@@ -138,11 +138,11 @@ func (s *scenario) expectPauseAfterLoss(want time.Duration) *scriptedServer {
 	s.Helper()
 	time.Sleep(8 * time.Second)
 	leader := s.onlyLeader()
-	if left := pauseOf(leader.lastReign); left > want || left < want-10*time.Second {
+	if left := pauseOf(leader.lastLeadership); left > want || left < want-10*time.Second {
 		s.Errorf("%s pauses for %v, want %v", leader.name, left, want)
 	}
-	if leader.lastReign.SkippedPause() || leader.lastReign.State()[quorum.KeyIncomplete] == "" {
-		s.Errorf("%s goes on with %v, want a state that is marked as incomplete", leader.name, leader.lastReign.State())
+	if leader.lastLeadership.SkippedPause() || leader.lastLeadership.State()[quorum.KeyIncomplete] == "" {
+		s.Errorf("%s goes on with %v, want a state that is marked as incomplete", leader.name, leader.lastLeadership.State())
 	}
 	return leader
 }
@@ -161,7 +161,7 @@ func TestGrantsGoOnASecondAfterTheOnlyNodeIsBack(t *testing.T) {
 					leader.allowReconnect(a)
 					follower.allowReconnect(a)
 					time.Sleep(1500 * time.Millisecond)
-					if !leader.isLeading() || !leader.lastReign.SkippedPause() {
+					if !leader.isLeading() || !leader.lastLeadership.SkippedPause() {
 						s.Fatalf("got no leader 1.5s after the node is back, want the last one: %+v", leader.Nodes())
 					}
 					s.expectSkippedPause(leader.scriptedServer)
@@ -473,10 +473,10 @@ func TestAPauseThatIsRunningGoesOnThroughASkip(t *testing.T) {
 		s.expectPauseAfterLoss(time.Hour)
 		leader.listFollowers()
 		time.Sleep(10 * time.Minute) // The dead follower no longer has to vouch, so the second failover adds no pause.
-		left := pauseOf(leader.lastReign)
+		left := pauseOf(leader.lastLeadership)
 		failOver()
 		next := s.expectPause(left)
-		if !next.lastReign.SkippedPause() {
+		if !next.lastLeadership.SkippedPause() {
 			s.Error("got a second loss, want the first pause to go on")
 		}
 	})
@@ -520,7 +520,7 @@ func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeServer) {
 	follower.write(quorum.Entry{"x", "lost"}, ttl(2*time.Hour))
 	leader.moveTo(a) // After a reconnect, the leader takes a new term.
 	time.Sleep(3 * time.Second)
-	if old, current := leader.lastReign.Term(), follower.lastReign.Term(); !leader.isLeading() || old <= current {
+	if old, current := leader.lastLeadership.Term(), follower.lastLeadership.Term(); !leader.isLeading() || old <= current {
 		s.Fatalf("got the term %d on the old primary, want one above %d", old, current)
 	}
 	return leader, follower
@@ -558,8 +558,8 @@ func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T)
 				leader, follower := s.splitAcrossTwoPrimaries()
 				endSplit(s, leader, follower)
 				time.Sleep(8 * time.Second)
-				if reign := s.onlyLeader().lastReign; reign.SkippedPause() || pauseOf(reign) < 59*time.Minute {
-					s.Errorf("got a pause of %v, want an hour or more", pauseOf(reign))
+				if leadership := s.onlyLeader().lastLeadership; leadership.SkippedPause() || pauseOf(leadership) < 59*time.Minute {
+					s.Errorf("got a pause of %v, want an hour or more", pauseOf(leadership))
 				}
 			})
 		})
@@ -576,7 +576,7 @@ func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing
 		}
 		leader, successor := s.startOnOneNode("leader"), s.startOnOneNode("successor")
 		leader.write(ttl(time.Hour))
-		if format := leader.lastReign.Format(); format != 3 {
+		if format := leader.lastLeadership.Format(); format != 3 {
 			s.Fatalf("got the format %d, want 3", format)
 		}
 		leader.disconnect(a)
@@ -614,7 +614,7 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 				fresh.Elect(s.Context(), s.term+1)
 				synctest.Wait()
 				fresh.write(ttl(time.Hour))
-				if got, want := fresh.lastReign.Term(), old.lastReign.Term(); got != want {
+				if got, want := fresh.lastLeadership.Term(), old.lastLeadership.Term(); got != want {
 					s.Fatalf("got the term %d, want %d again", got, want)
 				}
 
@@ -624,9 +624,9 @@ func TestARepeatedTermDoesNotHideALoss(t *testing.T) {
 				old.elect()
 				time.Sleep(1100 * time.Millisecond)
 
-				if !old.isLeading() || pauseOf(old.lastReign) < 59*time.Minute {
+				if !old.isLeading() || pauseOf(old.lastLeadership) < 59*time.Minute {
 					s.Errorf("old leads: %t, with a pause of %v; want it to pause for 1h",
-						old.isLeading(), pauseOf(old.lastReign))
+						old.isLeading(), pauseOf(old.lastLeadership))
 				}
 			})
 		})
@@ -707,7 +707,7 @@ func TestAServerThatSawAHiddenLossCausesOnePause(t *testing.T) {
 				next := s.expectPauseAfterLoss(2 * time.Hour)
 
 				// Once the operator has ended that pause, neither server causes another.
-				next.lastReign.EndRecoveryPause()
+				next.lastLeadership.EndRecoveryPause()
 				early.rejoin(next)
 				late.rejoin(next)
 				s.expectPause(0)
@@ -732,7 +732,7 @@ func TestALatePauseKeepsToTheOperatorsBound(t *testing.T) {
 		boundPause := func(cfg *quorum.Config) { cfg.RecoveryPauseMax = new(time.Minute) }
 		leader, _, stranger, _ := s.skipPauseOverHiddenLoss(boundPause)
 		stranger.rejoin(leader.scriptedServer)
-		state := s.expectPause(time.Minute).lastReign.State()
+		state := s.expectPause(time.Minute).lastLeadership.State()
 		if state[quorum.KeyIncomplete] != "" {
 			s.Errorf("got the state %v, want one that keeps its budgets", state)
 		}
@@ -755,7 +755,7 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 			if got := len(restarted.MergeSkips(nil)); got != 1 {
 				s.Errorf("%s knows of %d skips, want 1", restarted.name, got)
 			}
-			state := s.expectPause(0).lastReign.State()
+			state := s.expectPause(0).lastLeadership.State()
 			if state[quorum.KeyIncomplete] != "" {
 				s.Errorf("got the state %v, want nothing incomplete", state)
 			}

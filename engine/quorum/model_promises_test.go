@@ -119,7 +119,7 @@ func (m *model) leaseAwaitsAnswer(w *world) bool {
 	return false
 }
 
-// respectsLease reports whether the reign of a server leaves the permit to the holder of the lease.
+// respectsLease reports whether the leadership of a server leaves the permit to the holder of the lease.
 func respectsLease(w *world, r *serverState) bool {
 	return r.hasLease || (w.duties.quorumLost && r.pauses)
 }
@@ -156,7 +156,7 @@ func (m *model) canGrantAgain(w world, leader uint8) bool {
 }
 
 // isSettled reports that no later world can break a promise, so the search need not go on. Either the loss is excused
-// for good, or no new reign will begin and the present ones cannot disagree about the lease.
+// for good, or no new leadership will begin and the present ones cannot disagree about the lease.
 func (m *model) isSettled(w *world) bool {
 	if w.duties.forgotCharge {
 		return false
@@ -168,13 +168,13 @@ func (m *model) isSettled(w *world) bool {
 	if !m.electionsAreOver(w) {
 		return false
 	}
-	reigns, unaware := 0, 0
+	leaderships, unaware := 0, 0
 	for i := range m.servers {
 		r := m.server(w, i)
-		if r.reignTerm == 0 {
+		if r.leadershipTerm == 0 {
 			continue
 		}
-		reigns++
+		leaderships++
 		if !respectsLease(w, r) {
 			unaware++
 		}
@@ -182,5 +182,5 @@ func (m *model) isSettled(w *world) bool {
 	if w.duties.leaseWritten {
 		return unaware == 0
 	}
-	return reigns < 2
+	return leaderships < 2
 }

@@ -243,7 +243,7 @@ func (m *model) serverSteps(steps []step, w *world, i uint8) []step {
 
 	// Once the elections are over, a poll has nobody to inform. But a leader may still connect, and get a late vote.
 	electing := !m.electionsAreOver(w)
-	mayConnect := electing || r.reignTerm != 0
+	mayConnect := electing || r.leadershipTerm != 0
 	mayPoll := electing && w.polls < m.polls && (!m.pollsOnlyToReport || m.awaitsReportsOf(w, i))
 	for n := range m.nodes {
 		if mayPoll || (mayConnect && !r.connected.has(n)) {
@@ -257,7 +257,7 @@ func (m *model) serverSteps(steps []step, w *world, i uint8) []step {
 			step{action: campaign, server: i})
 	}
 	// Stepping down matters only to a leader that goes on to be elected again.
-	if m.stepDowns && r.reignTerm != 0 && r.stage != notCampaigning {
+	if m.stepDowns && r.leadershipTerm != 0 && r.stage != notCampaigning {
 		steps = append(steps, step{action: stepDown, server: i})
 	}
 	if r.serves && !r.awaitsSave && !w.duties.leaseWritten {
@@ -315,7 +315,7 @@ func (m *model) intactNodes(w *world) (nodes nodeSet) {
 // isInCharge reports whether a server serves, and all nodes show that to anybody who polls them.
 func (m *model) isInCharge(w *world, i uint8) bool {
 	r := m.server(w, i)
-	vote := Promise{Term: r.reignTerm, ServerID: serverName(i)}
+	vote := Promise{Term: r.leadershipTerm, ServerID: serverName(i)}
 	for n := range m.nodes {
 		record := &m.node(w, n).record
 		if !record.Remembers || record.Promised != vote || record.Last.Term != vote.Term {

@@ -42,7 +42,7 @@ func (c *cluster) takeSnapshots() (rewind func(list string)) {
 func (c *cluster) startWithLease(list string, options ...func(*quorum.Config)) *server {
 	r := c.subset(list).start("old", options...)
 	c.t.Cleanup(r.Close)
-	write(c.t, r.awaitReign(c.t), usedState...)
+	write(c.t, r.awaitLeadership(c.t), usedState...)
 	time.Sleep(time.Second + 10*time.Millisecond) // The server has just polled.
 	return r
 }
@@ -55,9 +55,9 @@ func (r *server) expectToLead(t *testing.T, want bool) {
 	}
 }
 
-// protectsLease reports whether a reign has heldLease, or pauses for about its TTL.
-func protectsLease(reign *quorum.Reign) bool {
-	return reign.State()["lease"] == "held" || pauseOf(reign) > 58*time.Minute
+// protectsLease reports whether a leadership has heldLease, or pauses for about its TTL.
+func protectsLease(leadership *quorum.Leadership) bool {
+	return leadership.State()["lease"] == "held" || pauseOf(leadership) > 58*time.Minute
 }
 
 func (c *cluster) expectLease(list string) {
@@ -69,8 +69,8 @@ func (c *cluster) expectLease(list string) {
 
 func (c *cluster) expectLeaseOrPause(list string) {
 	c.t.Helper()
-	if reign := c.subset(list).mustServe(); !protectsLease(reign) {
-		c.t.Errorf("%s serves the state %v, want the lease or a pause of an hour", list, reign.State())
+	if leadership := c.subset(list).mustServe(); !protectsLease(leadership) {
+		c.t.Errorf("%s serves the state %v, want the lease or a pause of an hour", list, leadership.State())
 	}
 }
 
@@ -102,9 +102,9 @@ func TestAMoveLetsTheLeaderRepairALossFirst(t *testing.T) {
 		onSevenNodes(t, from, func(t *testing.T, nodes *cluster) {
 			old := nodes.subset(from).start("old")
 			defer old.Close()
-			reign := old.awaitReign(t)
+			leadership := old.awaitLeadership(t)
 			rewind := nodes.takeSnapshots()
-			write(t, reign, usedState...)
+			write(t, leadership, usedState...)
 			for _, wire := range old.wires {
 				wire.Set(quorumtest.FailWrites(errDisconnected))
 				time.AfterFunc(late, func() { wire.Set(nil) })

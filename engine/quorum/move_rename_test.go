@@ -55,7 +55,7 @@ func rename(from, to *cluster, fault quorumtest.Fault) error {
 	return quorum.Move(from.t.Context(), cfg)
 }
 
-func (c *cluster) serveRenamed() (*quorum.Reign, error) {
+func (c *cluster) serveRenamed() (*quorum.Leadership, error) {
 	return c.serveWith(func(cfg *quorum.Config) { cfg.Nodes = aliases(cfg.Nodes) })
 }
 

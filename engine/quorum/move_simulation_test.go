@@ -140,9 +140,9 @@ func (d disturbedMove) run(t *testing.T) (over bool) {
 func (d disturbedMove) check(nodes *cluster, old *server) {
 	isSafe := map[string]bool{} // isSafe has an entry for each list that serves.
 	if old.isLeader() {
-		isSafe[d.from] = true // The first reign has granted the lease itself.
-		for len(old.reigns) > 0 {
-			isSafe[d.from] = protectsLease(<-old.reigns)
+		isSafe[d.from] = true // The first leadership has granted the lease itself.
+		for len(old.leaderships) > 0 {
+			isSafe[d.from] = protectsLease(<-old.leaderships)
 		}
 	}
 	words := strings.Fields(d.event)
@@ -152,8 +152,8 @@ func (d disturbedMove) check(nodes *cluster, old *server) {
 		if _, serves := isSafe[list]; serves || lostMost || !nodes.viewOf(list).inService() {
 			continue
 		}
-		if reign, err := nodes.subset(list).serve(); err == nil {
-			isSafe[list] = protectsLease(reign)
+		if leadership, err := nodes.subset(list).serve(); err == nil {
+			isSafe[list] = protectsLease(leadership)
 		}
 	}
 	if len(isSafe) > 1 {

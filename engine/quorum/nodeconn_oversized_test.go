@@ -32,9 +32,9 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 					time.Sleep(time.Second)
 					deadline := time.Now().Add(time.Duration(servers) * time.Minute)
 
-					for c.reign.State()["balance/0"] == "" {
-						c.reign.Write(manyBalances(), nil)
-						if commit(c.reign, time.Minute) == nil {
+					for c.leadership.State()["balance/0"] == "" {
+						c.leadership.Write(manyBalances(), nil)
+						if commit(c.leadership, time.Minute) == nil {
 							break
 						}
 						c.awaitLeader(time.Until(deadline))
@@ -42,7 +42,7 @@ func TestABatchThatIsTooLargeForTheLinkIsCommitted(t *testing.T) {
 
 					c.state = append(c.state, manyBalances()...)
 					c.awaitSteadyCommits(time.Until(deadline))
-					c.reign.ReplaceSecret("next") // The next reign shows the state.
+					c.leadership.ReplaceSecret("next") // The next leadership shows the state.
 					c.awaitLeader(time.Minute)
 				})
 			})
@@ -57,7 +57,7 @@ func TestBriefStallsCauseNoReload(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newSlowCluster(t, 1, leasesOf(10))
 				c.slowDownNodes(2000)
-				c.reign.Write(sizedEntries("first/", 1, 1<<20), nil) // This write times out, which sets the limit.
+				c.leadership.Write(sizedEntries("first/", 1, 1<<20), nil) // This write times out, which sets the limit.
 				time.Sleep(time.Second)
 				c.slowDownNodes(unlimited)
 				c.awaitSteadyCommits(time.Minute)
@@ -78,9 +78,9 @@ func TestBriefStallsCauseNoReload(t *testing.T) {
 				})
 
 				for range 4 {
-					testenv.NoError(t, commit(c.reign, time.Second))
+					testenv.NoError(t, commit(c.leadership, time.Second))
 					stalls.Store(true)
-					c.reign.Write(sizedEntries("balance/", 1000, 8000), nil)
+					c.leadership.Write(sizedEntries("balance/", 1000, 8000), nil)
 					c.awaitSteadyCommits(10 * time.Second)
 				}
 
@@ -98,7 +98,7 @@ func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(10))
 		for i := range 3 {
 			c.first.uplink.kbits.Store(1)
-			c.reign.Write(manyBalances(), nil)
+			c.leadership.Write(manyBalances(), nil)
 			other := c.startWithBandwidth(fmt.Sprint("other", i), unlimited)
 			c.awaitLeader(time.Minute)
 			c.first.uplink.kbits.Store(unlimited)
@@ -112,8 +112,8 @@ func TestStallsWithTakeoversCauseNoReload(t *testing.T) {
 				}
 				return deliver()
 			})
-			c.reign.Write(manyBalances(), nil)
-			testenv.NoError(t, commit(c.reign, time.Second))
+			c.leadership.Write(manyBalances(), nil)
+			testenv.NoError(t, commit(c.leadership, time.Second))
 		}
 	})
 }
@@ -124,7 +124,7 @@ func TestOneLargeEntryCausesNoReload(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(100))
 		c.slowDownNodes(1000)
 
-		c.reign.Write(goPolicy()[:1], nil)
+		c.leadership.Write(goPolicy()[:1], nil)
 
 		for range 60 {
 			time.Sleep(time.Second)

@@ -33,10 +33,10 @@ func TestABusyLeaderPollsAndVerifiesEachDistantNode(t *testing.T) {
 					}
 				})
 				defer r.Close()
-				reign := r.awaitReign(t)
+				leadership := r.awaitLeadership(t)
 				keepWriting := func(d time.Duration) {
 					for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(9 * time.Millisecond) {
-						reign.Write(nil, nil)
+						leadership.Write(nil, nil)
 					}
 				}
 				keepWriting(3 * time.Second)

@@ -21,7 +21,7 @@ func TestNewReasonsForAnOutageAreLoggedButCannotFloodTheLog(t *testing.T) {
 		r := newCluster(t, 3).start("r1", func(cfg *quorum.Config) {
 			cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		})
-		r.awaitReign(t)
+		r.awaitLeadership(t)
 		synctest.Wait() // Two nodes are enough to lead, but the first must be up too before its outage.
 		r.wires[0].Set(func(context.Context, string, func() error) error { return fmt.Errorf("odd at %v", time.Now()) })
 		time.Sleep(150 * time.Second)

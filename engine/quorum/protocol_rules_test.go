@@ -282,7 +282,7 @@ func TestAColdStartOutranksTermsThatNobodyRemembers(t *testing.T) {
 		synctest.Wait()
 		fresh.mustCommit(quorum.Entry{"x", "new"})
 
-		term := fresh.lastReign.Term()
+		term := fresh.lastLeadership.Term()
 		if term <= s.term {
 			s.Fatalf("got the term %d, want more than the term %d of node a", term, s.term)
 		}
@@ -314,7 +314,7 @@ func TestALivingLeaderStopsAColdStart(t *testing.T) {
 					s.Errorf("fresh leads: %v, old leads: %v; want only old to lead",
 						fresh.isLeading(), old.isLeading())
 				}
-				if pause := pauseOf(old.lastReign); pause < 20*time.Second { // The pause of 30 s has partly passed.
+				if pause := pauseOf(old.lastLeadership); pause < 20*time.Second { // The pause of 30 s has partly passed.
 					s.Errorf("the pause is %v, want 20s or more", pause)
 				}
 				s.expectNextLeaderHas("new", all...)
@@ -359,7 +359,7 @@ func TestADeletedKeyIsNoticed(t *testing.T) {
 				}
 				next.reconnect(c) // Node c has the newest batch too.
 				next.elect()
-				if !next.isLeading() || next.lastReign.State()["x"] != "new" {
+				if !next.isLeading() || next.lastLeadership.State()["x"] != "new" {
 					s.Error("a batch was lost")
 				}
 			})
@@ -459,11 +459,11 @@ func TestAFormerLeaderDoesNotTakeAnothersBatchesForItsOwn(t *testing.T) {
 		time.Sleep(5 * time.Second)
 
 		old.reconnect(all...)
-		old.elect() // This reign only stores the pause for the batches that were lost.
+		old.elect() // This leadership only stores the pause for the batches that were lost.
 		old.elect()
-		if !old.isLeading() || old.lastReign.State()["x"] != "new" {
+		if !old.isLeading() || old.lastLeadership.State()["x"] != "new" {
 			s.Errorf("old leads: %v, with the state %v; want it to lead with x=new",
-				old.isLeading(), old.lastReign.State())
+				old.isLeading(), old.lastLeadership.State())
 		}
 		s.expectNextLeaderHas("new", all...)
 	})
@@ -485,7 +485,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				old := s.startManualServer("old")
 				old.elect()
-				// In virtual time, both leaders would otherwise write at the same nanosecond of their reigns.
+				// In virtual time, both leaders would otherwise write at the same nanosecond of their leaderships.
 				time.Sleep(100 * time.Millisecond)
 				for range 10 {
 					old.write(ttl(30 * time.Second))
@@ -522,7 +522,7 @@ func TestAColdStartPausesForTheLeasesOfTheStateThatItReplaces(t *testing.T) {
 				if !next.isLeading() {
 					s.Fatal("nobody leads")
 				}
-				if left := pauseOf(next.lastReign); left < 59*time.Minute {
+				if left := pauseOf(next.lastLeadership); left < 59*time.Minute {
 					s.Errorf("the pause is %v, want 1h", left)
 				}
 			})
@@ -547,7 +547,7 @@ func TestALeaderDoesNotPauseForALeaseInASnapshotThatItSawEnd(t *testing.T) {
 		if !leader.isLeading() {
 			s.Fatal("nobody leads")
 		}
-		if left := pauseOf(leader.lastReign); left < 29*time.Second || left > 30*time.Second {
+		if left := pauseOf(leader.lastLeadership); left < 29*time.Second || left > 30*time.Second {
 			s.Errorf("the pause is %v, want 30s", left)
 		}
 	})

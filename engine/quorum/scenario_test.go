@@ -15,7 +15,7 @@ import (
 
 // This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
 // hold, deliver or drop the messages between each server and each node. Time passes only in sleeps. The embedded types
-// cluster and server, from quorum_test.go, are the in-memory nodes and a quorum.Server with a channel of its reigns.
+// cluster and server, from quorum_test.go, are the in-memory nodes and a quorum.Server with a channel of its leaderships.
 
 // These are the indexes of the three nodes.
 const a, b, c = 0, 1, 2
@@ -47,10 +47,10 @@ func runScenario(t *testing.T, schedule func(*scenario)) {
 // scriptedServer is a server whose messages to the nodes the test controls.
 type scriptedServer struct {
 	*server
-	s         *scenario
-	gates     []*gate       // gates has one gate for each node.
-	lastReign *quorum.Reign // lastReign is its latest reign, as of the last call of isLeading.
-	stopped   bool
+	s              *scenario
+	gates          []*gate            // gates has one gate for each node.
+	lastLeadership *quorum.Leadership // lastLeadership is its latest leadership, as of the last call of isLeading.
+	stopped        bool
 }
 
 // startManualServer starts a server that campaigns only in elect, and writes no heartbeats. When no quorum of the
@@ -103,14 +103,14 @@ func (p *scriptedServer) electWithFirstVoter(first int) {
 
 // isLeading reports whether the server leads, as far as it knows.
 func (p *scriptedServer) isLeading() bool {
-	for len(p.reigns) > 0 {
-		p.lastReign = <-p.reigns
+	for len(p.leaderships) > 0 {
+		p.lastLeadership = <-p.leaderships
 	}
-	if p.lastReign == nil {
+	if p.lastLeadership == nil {
 		return false
 	}
 	select {
-	case <-p.lastReign.Done():
+	case <-p.lastLeadership.Done():
 		return false
 	default:
 		return true
@@ -124,7 +124,7 @@ func (p *scriptedServer) write(entries ...quorum.Entry) (committed *bool) {
 		p.s.Fatalf("%s does not lead: %+v", p.name, p.Nodes())
 	}
 	committed = new(bool)
-	p.lastReign.Write(entries, func() { *committed = true })
+	p.lastLeadership.Write(entries, func() { *committed = true })
 	synctest.Wait()
 	return committed
 }
@@ -285,7 +285,7 @@ func (s *scenario) expectNextLeaderHas(x string, nodes ...int) {
 	if !next.isLeading() {
 		s.Fatalf("no leader: %+v", next.Nodes())
 	}
-	if got := next.lastReign.State()["x"]; got != x {
+	if got := next.lastLeadership.State()["x"]; got != x {
 		s.Errorf("the next leader has x=%q, want the committed %q", got, x)
 	}
 }

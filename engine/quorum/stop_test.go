@@ -62,14 +62,14 @@ func (s *scenario) spendAndStop() {
 
 func (p *scriptedServer) expectBudgetsKept(want bool) {
 	p.s.Helper()
-	if got := p.lastReign.State()[quorum.KeyIncomplete] == ""; got != want {
+	if got := p.lastLeadership.State()[quorum.KeyIncomplete] == ""; got != want {
 		p.s.Errorf("%s keeps the budgets: %t, want %t", p.name, got, want)
 	}
 }
 
 func (p *scriptedServer) expectAwaitsSave(want bool) {
 	p.s.Helper()
-	if got := p.lastReign.AwaitsSave() != nil; got != want {
+	if got := p.lastLeadership.AwaitsSave() != nil; got != want {
 		p.s.Errorf("%s awaits a save: %t, want %t", p.name, got, want)
 	}
 }
@@ -172,7 +172,7 @@ func TestAnOperatorEndsTheWaitForASaveThatFails(t *testing.T) {
 		time.Sleep(time.Second)
 		second.expectAwaitsSave(true)
 
-		second.lastReign.EndRecoveryPause()
+		second.lastLeadership.EndRecoveryPause()
 
 		second.expectAwaitsSave(false)
 		second.mustCommit()
@@ -205,7 +205,7 @@ func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, func(s *scenario) {
 				first := s.lead("first")
-				record := strings.ReplaceAll(stop, "TERM", fmt.Sprint(first.lastReign.Term()))
+				record := strings.ReplaceAll(stop, "TERM", fmt.Sprint(first.lastLeadership.Term()))
 				first.mustCommit(quorum.Entry{quorum.KeyLeader, ""}, quorum.Entry{"stop", record})
 				first.crash()
 				s.saveToDisk(all...)
@@ -214,7 +214,7 @@ func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
 				second := s.lead("second")
 
 				second.expectBudgetsKept(false)
-				if until := second.lastReign.LimitsPauseUntil(); until != 0 {
+				if until := second.lastLeadership.LimitsPauseUntil(); until != 0 {
 					t.Errorf("limits are paused until %v, want no floor after a clean stop", until)
 				}
 			})
@@ -232,9 +232,9 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 		s.rebootNodes()
 		expectFloor := func(p *scriptedServer, want time.Duration) {
 			t.Helper()
-			reign := p.lastReign
-			if got := max(0, reign.LimitsPauseUntil()-reign.Clock()).Round(time.Second); got != want || reign.RecoveryPauseUntil() != 0 {
-				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, reign.RecoveryPauseUntil(), want)
+			leadership := p.lastLeadership
+			if got := max(0, leadership.LimitsPauseUntil()-leadership.Clock()).Round(time.Second); got != want || leadership.RecoveryPauseUntil() != 0 {
+				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, leadership.RecoveryPauseUntil(), want)
 			}
 		}
 
@@ -244,7 +244,7 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 
 		third := s.lead("third")
 		expectFloor(third, 30*time.Second)
-		third.lastReign.EndRecoveryPause()
+		third.lastLeadership.EndRecoveryPause()
 		third.mustCommit()
 		third.crash()
 
@@ -274,15 +274,15 @@ func TestSimulationOfReboots(t *testing.T) {
 			for _, wire := range r.wires {
 				wire.Set(slowSaves(time.Duration(random.IntN(3000)) * time.Millisecond))
 			}
-			reign := r.awaitReign(t)
-			found, _ := strconv.Atoi(reign.State()["spent"]) // A missing key counts as 0.
+			leadership := r.awaitLeadership(t)
+			found, _ := strconv.Atoi(leadership.State()["spent"]) // A missing key counts as 0.
 			switch {
-			case reign.State()[quorum.KeyIncomplete] != "":
+			case leadership.State()[quorum.KeyIncomplete] != "":
 				emptied++
-				write(t, reign, quorum.Entry{quorum.KeyIncomplete, ""}, quorum.Entry{"spent", strconv.Itoa(spent)})
+				write(t, leadership, quorum.Entry{quorum.KeyIncomplete, ""}, quorum.Entry{"spent", strconv.Itoa(spent)})
 			case found != spent:
 				t.Fatalf("%s finds %d spent in a state that passes for complete, want %d", r.name, found, spent)
-			case reign.Why() == "cold_start" && i > 0:
+			case leadership.Why() == "cold_start" && i > 0:
 				kept++
 			}
 			if i == 0 {
@@ -290,9 +290,9 @@ func TestSimulationOfReboots(t *testing.T) {
 			}
 			for range random.IntN(4) {
 				time.Sleep(time.Duration(random.IntN(1000)) * time.Millisecond)
-				if reign.AwaitsSave() == nil {
+				if leadership.AwaitsSave() == nil {
 					spent++
-					write(t, reign, quorum.Entry{"spent", strconv.Itoa(spent)})
+					write(t, leadership, quorum.Entry{"spent", strconv.Itoa(spent)})
 				}
 			}
 			if crashes := random.IntN(3) == 0; crashes {
@@ -343,7 +343,7 @@ func TestAFollowerThatSawTheClusterWorkNeedsNoFloor(t *testing.T) {
 
 		follower.elect()
 
-		if !follower.isLeading() || follower.lastReign.LimitsPauseUntil() != 0 {
+		if !follower.isLeading() || follower.lastLeadership.LimitsPauseUntil() != 0 {
 			t.Errorf("got a floor or no leader, want the follower to lead without a floor: %+v", follower.Nodes())
 		}
 	})

@@ -87,7 +87,7 @@ func TestAMajorityServesBesideANodeWithForeignData(t *testing.T) {
 
 	next := startPermitd(t, servers...)
 
-	commit(t, testenv.Receive(t, "the next reign", next.reigns), map[string]string{"lease": "held"})
+	commit(t, testenv.Receive(t, "the next leadership", next.leaderships), map[string]string{"lease": "held"})
 	testenv.AwaitText(t, "its key permitd:state", func() string { return next.Nodes()[0].Reason })
 	if got := fmt.Sprint(servers[0].Do("HKEYS", "permitd:state")); got != "[colour]" {
 		t.Errorf("got the fields %s, want only colour", got)

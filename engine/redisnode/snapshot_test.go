@@ -26,20 +26,20 @@ var (
 func spendAndStop(t *testing.T, server *redistest.Server) {
 	t.Helper()
 	r := startPermitd(t, server)
-	commit(t, r.awaitReign(t), map[string]string{"spent": "600"})
+	commit(t, r.awaitLeadership(t), map[string]string{"spent": "600"})
 	r.Close()
 }
 
-func expectBudgetsKept(t *testing.T, reign *quorum.Reign, want bool) {
+func expectBudgetsKept(t *testing.T, leadership *quorum.Leadership, want bool) {
 	t.Helper()
-	if got := reign.State()[quorum.KeyIncomplete] == ""; got != want {
+	if got := leadership.State()[quorum.KeyIncomplete] == ""; got != want {
 		t.Errorf("the budgets are kept: %t, want %t", got, want)
 	}
 }
 
-func awaitEndOfWait(t *testing.T, reign *quorum.Reign) {
+func awaitEndOfWait(t *testing.T, leadership *quorum.Leadership) {
 	t.Helper()
-	testenv.AwaitEqual(t, "quotas may be charged", true, func() bool { return reign.AwaitsSave() == nil })
+	testenv.AwaitEqual(t, "quotas may be charged", true, func() bool { return leadership.AwaitsSave() == nil })
 }
 
 func expectSaves(t *testing.T, server *redistest.Server, want int) {
@@ -74,13 +74,13 @@ func TestWhichRedisKeepsTheBudgetsInACleanRebootAndIsMadeToSave(t *testing.T) {
 				server.Do(c.afterBoot...)
 			}
 
-			reign := startPermitd(t, server).awaitReign(t)
+			leadership := startPermitd(t, server).awaitLeadership(t)
 
-			expectBudgetsKept(t, reign, c.wantKept)
-			if until := reign.LimitsPauseUntil(); until != 0 {
+			expectBudgetsKept(t, leadership, c.wantKept)
+			if until := leadership.LimitsPauseUntil(); until != 0 {
 				t.Errorf("limits rest until %v, want no floor after a clean stop", until)
 			}
-			awaitEndOfWait(t, reign)
+			awaitEndOfWait(t, leadership)
 			expectSaves(t, server, c.wantSaves)
 		})
 	}
@@ -94,10 +94,10 @@ func TestARebootOfAPrimaryWithAReplicaKeepsNoBudget(t *testing.T) {
 	primary.Do("SAVE")
 	primary.Restart()
 
-	reign := startPermitd(t, primary).awaitReign(t)
+	leadership := startPermitd(t, primary).awaitLeadership(t)
 
-	expectBudgetsKept(t, reign, false)
-	if reign.AwaitsSave() != nil {
+	expectBudgetsKept(t, leadership, false)
+	if leadership.AwaitsSave() != nil {
 		t.Error("quotas wait for a save, want no wait where no stop is trusted")
 	}
 }
@@ -109,19 +109,19 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 	server.Stop()
 	server.Restart()
 	second := startPermitd(t, server)
-	reign := second.awaitReign(t)
-	awaitEndOfWait(t, reign)
-	commit(t, reign, map[string]string{"spent": "1000", quorum.KeyLongest: "30000"})
+	leadership := second.awaitLeadership(t)
+	awaitEndOfWait(t, leadership)
+	commit(t, leadership, map[string]string{"spent": "1000", quorum.KeyLongest: "30000"})
 
 	server.Kill()
 	second.Close()
 	server.Restart()
 
-	reign = startPermitd(t, server).awaitReign(t)
-	expectBudgetsKept(t, reign, false)
-	if reign.RecoveryPauseUntil() != 0 || reign.LimitsPauseUntil() < 30*time.Second {
+	leadership = startPermitd(t, server).awaitLeadership(t)
+	expectBudgetsKept(t, leadership, false)
+	if leadership.RecoveryPauseUntil() != 0 || leadership.LimitsPauseUntil() < 30*time.Second {
 		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s",
-			reign.RecoveryPauseUntil(), reign.LimitsPauseUntil())
+			leadership.RecoveryPauseUntil(), leadership.LimitsPauseUntil())
 	}
 }
 
@@ -135,15 +135,15 @@ func TestAStopUnderAnAppendOnlyFileKeepsNoBudgetIfRedisLoadsItsSnapshot(t *testi
 	spendAndStop(t, server)
 	server.Do("SAVE")
 	second := startPermitd(t, server)
-	reign := second.awaitReign(t)
-	awaitEndOfWait(t, reign)
-	commit(t, reign, map[string]string{"spent": "1000"})
+	leadership := second.awaitLeadership(t)
+	awaitEndOfWait(t, leadership)
+	commit(t, leadership, map[string]string{"spent": "1000"})
 
 	server.Kill()
 	second.Close()
 	server.Restart()
 
-	expectBudgetsKept(t, startPermitd(t, server).awaitReign(t), false)
+	expectBudgetsKept(t, startPermitd(t, server).awaitLeadership(t), false)
 }
 
 // A server connects before a boot script switches appendonly on. Redis has loaded its snapshot all the same.
@@ -169,12 +169,12 @@ func TestARestartOfTheServerAloneMakesRedisSaveOnlyIfItHasSavedTheStop(t *testin
 	spendAndStop(t, server)
 
 	second := startPermitd(t, server)
-	awaitEndOfWait(t, second.awaitReign(t))
+	awaitEndOfWait(t, second.awaitLeadership(t))
 	expectSaves(t, server, 1)
 
 	second.Close()
 	server.Do("SAVE")
-	awaitEndOfWait(t, startPermitd(t, server).awaitReign(t))
+	awaitEndOfWait(t, startPermitd(t, server).awaitLeadership(t))
 	expectSaves(t, server, 3)
 }
 
@@ -233,9 +233,9 @@ func TestARedisWithoutSnapshotsIsNotMadeToSave(t *testing.T) {
 	expectSaves(t, server, 0)
 }
 
-func (r *permitdServer) awaitReign(t *testing.T) *quorum.Reign {
+func (r *permitdServer) awaitLeadership(t *testing.T) *quorum.Leadership {
 	t.Helper()
-	return testenv.Receive(t, "a reign", r.reigns)
+	return testenv.Receive(t, "a leadership", r.leaderships)
 }
 
 // The append-only file of a replica can lag, and no leader knows by how much.

@@ -165,7 +165,7 @@ var policyOverlapBugs = []overlapBug{
 		},
 	},
 	{
-		"a new leader takes no lock", "host.go", twin + "^a_new_reign",
+		"a new leader takes no lock", "host.go", twin + "^a_new_leadership",
 		edit{
 			"h.changeMu.Lock()\n\tdefer h.changeMu.Unlock()\n\trecords, err :=",
 			"if !MUTANT { h.changeMu.Lock(); defer h.changeMu.Unlock() }; records, err :=",
@@ -214,27 +214,27 @@ var policyOverlapBugs = []overlapBug{
 		off("read(revKey) != policies[revKey]"),
 	},
 	{
-		"a request waits only once", "host.go", "OfAnEarlierReign",
+		"a request waits only once", "host.go", "OfAnEarlierLeadership",
 		edit{
 			"case <-wait:",
 			"case <-wait: if MUTANT && h.acquireLoadedRunner(name, version) == nil { return nil, ErrUnavailable }",
 		},
 	},
 	{
-		"a policy of an earlier reign decides", "host.go", "OfAnEarlierReign",
+		"a policy of an earlier leadership decides", "host.go", "OfAnEarlierLeadership",
 		edit{"p == nil || !h.isReloaded()", "p == nil || !MUTANT && !h.isReloaded()"},
 	},
 	{"a request before Lead meets an old policy", "host.go", "BeforeLead", skip("h.leaderChanged = leaderChanged")},
 	{
-		"a policy is unknown until the store is read", "host.go", "OfAnEarlierReign",
+		"a policy is unknown until the store is read", "host.go", "OfAnEarlierLeadership",
 		edit{"case !h.isReloaded():", "case !MUTANT && !h.isReloaded():"},
 	},
 	{
-		"two new reigns both end the wait", "host.go", twin + "^a_new_reign",
+		"two new leaderships both end the wait", "host.go", twin + "^a_new_leadership",
 		edit{"if !h.isReloaded() {", "if MUTANT || !h.isReloaded() {"},
 	},
 	{
-		"a second new reign strands the requests that wait", "host.go", "OfAnEarlierReign",
+		"a second new leadership strands the requests that wait", "host.go", "OfAnEarlierLeadership",
 		edit{"if h.isReloaded() {", "if MUTANT || h.isReloaded() {"},
 	},
 	{
@@ -279,7 +279,7 @@ var policyOverlapBugs = []overlapBug{
 		edit{"unused := run\n", "unused := run; if MUTANT && h.policies[name] == nil { l.runner = run }\n"},
 	},
 	{
-		"a failed load outlasts its reign", "host.go", "IsLoadedAgain",
+		"a failed load outlasts its leadership", "host.go", "IsLoadedAgain",
 		edit{"p.versions[sum].err == nil", "(MUTANT || p.versions[sum].err == nil)"},
 	},
 	{

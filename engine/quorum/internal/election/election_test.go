@@ -197,7 +197,7 @@ func TestNobodyStartsColdWhileANeededNodeIsUnheard(t *testing.T) {
 	kinds = vary(kinds, func(n *Node) { n.Up = false })
 	kinds = vary(kinds, func(n *Node) { n.GivenUp = true })
 	for nodes := range triples(kinds) {
-		for _, s := range []Snapshot{{}, {Own: newer}, {Own: newer, ReignTerm: newer.Term}, {CampaignTerm: term}} {
+		for _, s := range []Snapshot{{}, {Own: newer}, {Own: newer, LeadershipTerm: newer.Term}, {CampaignTerm: term}} {
 			s.Nodes = nodes
 			s.SinceCampaign = time.Minute
 			s.SinceSuspicion = time.Minute
@@ -291,10 +291,10 @@ func TestEachReasonToCampaign(t *testing.T) {
 			node: func(n *Node) { n.Intact = false; n.Vote.Term = term + 1 },
 		},
 		"a leader with all nodes": {
-			self: func(s *Snapshot) { s.ReignTerm = term },
+			self: func(s *Snapshot) { s.LeadershipTerm = term },
 			node: func(n *Node) { n.Ballot.Term = term },
 		},
-		"a leader that lost them": {self: func(s *Snapshot) { s.ReignTerm = term }, want: NodeReturned},
+		"a leader that lost them": {self: func(s *Snapshot) { s.LeadershipTerm = term }, want: NodeReturned},
 		"a locked file": {
 			self: func(s *Snapshot) { s.Nodes = s.Nodes[:1] },
 			node: func(n *Node) { n.Exclusive = true },

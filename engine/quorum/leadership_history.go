@@ -19,7 +19,7 @@ const (
 )
 
 // history is the leader's state with the latest batches that made it, like Raft's log. A node that lags is sent the
-// batches that it lacks from here. The history outlasts the reign, so that it can replace data that the nodes lose.
+// batches that it lacks from here. The history outlasts the leadership, so that it can replace data that the nodes lose.
 type history struct {
 	state    map[string]string
 	checksum checksum // checksum covers state.
@@ -31,7 +31,7 @@ type history struct {
 	matchedChecksum bool
 
 	writtenAt time.Time // writtenAt is when the newest batch was added.
-	loss      loss      // loss is what the state may lack (loss.go). It is kept until a reign begins to serve.
+	loss      loss      // loss is what the state may lack (loss.go). It is kept until a leadership begins to serve.
 	tenure    tenure    // tenure is this server's time as the only writer of the state (loss_skip_pause.go).
 }
 

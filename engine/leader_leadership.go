@@ -6,19 +6,19 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// A reign is the time for which one server leads. The leader works in rounds: it applies the commands that have come
-// in, and writes their changes to the nodes as one batch. It does that through a [quorum.Reign].
+// A leadership is the time for which one server leads. The leader works in rounds: it applies the commands that have come
+// in, and writes their changes to the nodes as one batch. It does that through a [quorum.Leadership].
 //
-// Several methods concern a loss of data on the nodes. Forgotten leases may then still be held, so a reign usually
+// Several methods concern a loss of data on the nodes. Forgotten leases may then still be held, so a leadership usually
 // begins with a recovery pause in which they expire. The pause is skipped if the server still has the whole state in
 // memory, and the other servers vouch that it lacks nothing.
 //
 // The leader's clock times the leases. A new leader starts it at the time of the last batch that it finds. So the clock
 // stands still while nobody leads, and a failover can only delay an expiry.
 
-// leaderReign is the part of [quorum.Reign] that a leader uses. That type documents each method in full. This is an
+// leaderLeadership is the part of [quorum.Leadership] that a leader uses. That type documents each method in full. This is an
 // interface so that the model in ownership_test.go can run the leader's rounds without nodes.
-type leaderReign interface {
+type leaderLeadership interface {
 	// These methods serve the rounds.
 
 	Clock() time.Duration                         // Clock reads the leader's clock.
@@ -26,13 +26,13 @@ type leaderReign interface {
 	Write(batch []quorum.Entry, committed func()) // Write calls committed once a quorum has the batch.
 	Full() bool                                   // Full says that the nodes lack the memory for a larger state.
 	LowMemory() bool                              // LowMemory says that a node is at or near its memory limit.
-	Done() <-chan struct{}                        // Done is closed when the reign is over.
+	Done() <-chan struct{}                        // Done is closed when the leadership is over.
 
-	// These methods describe how the reign began.
+	// These methods describe how the leadership began.
 
 	Term() int64                       // Term is the current election term.
 	Why() string                       // Why is the cause of the election, such as "handover".
-	State() map[string]string          // State is the stored state with which the reign began.
+	State() map[string]string          // State is the stored state with which the leadership began.
 	LostAll() bool                     // LostAll says that no state was left after a loss of data.
 	Outdated() time.Time               // Outdated dates a state that has lost later batches, and is otherwise zero.
 	SecretMayBeOld() bool              // SecretMayBeOld says that a rotation of the cluster's secret may be lost.
@@ -57,5 +57,5 @@ type leaderReign interface {
 
 	Snapshot() quorum.Image                       // Snapshot copies the state.
 	EndRecoveryPause()                            // EndRecoveryPause lets grants resume early.
-	ReplaceSecret(secret string) (committed bool) // ReplaceSecret rotates the cluster's secret, and ends the reign.
+	ReplaceSecret(secret string) (committed bool) // ReplaceSecret rotates the cluster's secret, and ends the leadership.
 }
