@@ -28,9 +28,9 @@ func (n *journaled) Connect(ctx context.Context) (quorum.Conn, error) {
 
 type journaledConn struct{ quorum.Conn }
 
-func (c journaledConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
+func (c journaledConn) RequestVote(ctx context.Context, p quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
 	cluster.Name, cluster.Formerly = cluster.Name+format3, cluster.Formerly+format3
-	record, err := c.Conn.Promise(ctx, p, cluster)
+	record, err := c.Conn.RequestVote(ctx, p, cluster)
 	record.Cluster = strings.TrimSuffix(record.Cluster, format3)
 	return record, err
 }
@@ -54,7 +54,7 @@ func TestNodesWithAJournalAreNodes(t *testing.T) {
 }
 
 // writeBatches writes the batches with the numbers in [from+1, to]. About 200 of them fill the journal.
-func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int) {
+func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Vote, from, to int) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	err := writeUntilError(ctx, conn, p, from, func(i int) {
@@ -70,9 +70,9 @@ func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Promise, from, to int
 // wantRecovered opens the store in dir as the next leader would, and checks that it has the given number of batches.
 func wantRecovered(t *testing.T, dir string, batches int) {
 	t.Helper()
-	n, p := open(t, dir), quorum.Promise{Term: 2, ServerID: "next"}
+	n, p := open(t, dir), quorum.Vote{Term: 2, ServerID: "next"}
 	conn, _ := n.Connect(t.Context())
-	_, err := conn.Promise(t.Context(), p, clusterOfOne)
+	_, err := conn.RequestVote(t.Context(), p, clusterOfOne)
 	testenv.NoError(t, err)
 	wantBatches(t, n, p, batches)
 }

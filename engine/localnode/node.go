@@ -77,11 +77,11 @@ type Node struct {
 	unflushedMeta string   // unflushedMeta is a copy of the meta pages while the disk may have older ones.
 }
 
-// record is what the node stores about itself. quorum.Record explains Cluster, Promised and Last.
+// record is what the node stores about itself. quorum.Record explains Cluster, VotedFor and Last.
 type record struct {
-	Cluster  string         `json:"cluster"`
-	Promised quorum.Promise `json:"promised"`
-	// Run is the Node.runID under which the node gave the vote in Promised. After the file is reopened, that vote
+	Cluster  string      `json:"cluster"`
+	VotedFor quorum.Vote `json:"promised"`
+	// Run is the Node.runID under which the node gave the vote in VotedFor. After the file is reopened, that vote
 	// allows no write, because another process may have had the file in between.
 	Run  string      `json:"run"`
 	Last quorum.Last `json:"last"`

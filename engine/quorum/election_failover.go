@@ -40,7 +40,7 @@ func (nc *nodeConn) candidateHeartbeat(ctx context.Context, conn Conn) error {
 }
 
 // putPart writes the next part of a reload.
-func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Promise, part []Entry) error {
+func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Vote, part []Entry) error {
 	err := nc.callWithTimeout(func() error { return conn.Put(ctx, p, nc.partsWritten, part) })
 	nc.partsWritten++
 	nc.putAt = time.Now()

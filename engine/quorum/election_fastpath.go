@@ -45,7 +45,7 @@ func (nc *nodeConn) pollSoon() {
 	nearTimeout := silence > election.Timeout-pollEvery && silence < election.Timeout+election.TimeoutJitter
 	likely := time.Since(nc.s.fastPollsSince) < fastPollFor || nearTimeout
 	pause := max(fastPollEvery, 4*nc.status.Latency)
-	if likely && pause < pollEvery && nc.record.Promised.ServerID != nc.s.cfg.ID {
+	if likely && pause < pollEvery && nc.record.VotedFor.ServerID != nc.s.cfg.ID {
 		nc.extraPoll.Reset(pause - time.Since(nc.polledAt))
 	}
 }

@@ -39,7 +39,7 @@ func stoppedFollower(t *testing.T) *Server {
 type nodeChange func(*Record)
 
 func voteFor(server string, term int64) nodeChange {
-	return func(r *Record) { r.Promised = Promise{Term: term, ServerID: server} }
+	return func(r *Record) { r.VotedFor = Vote{Term: term, ServerID: server} }
 }
 
 func batchOf(term, number int64) nodeChange {
@@ -143,14 +143,14 @@ func TestAnotherServersRetryIsNoFailedTermAndHurriesNobody(t *testing.T) {
 			hurries     bool
 		}
 		for _, step := range []struct {
-			vote Promise
+			vote Vote
 			want result
 		}{
-			{Promise{Term: 6, ServerID: "b"}, result{1, true}},
-			{Promise{Term: 7, ServerID: "b"}, result{1, false}},
-			{Promise{Term: 8, ServerID: "c"}, result{2, true}},
-			{Promise{Term: 9, ServerID: "self"}, result{3, true}},
-			{Promise{Term: 10, ServerID: "self"}, result{4, true}},
+			{Vote{Term: 6, ServerID: "b"}, result{1, true}},
+			{Vote{Term: 7, ServerID: "b"}, result{1, false}},
+			{Vote{Term: 8, ServerID: "c"}, result{2, true}},
+			{Vote{Term: 9, ServerID: "self"}, result{3, true}},
+			{Vote{Term: 10, ServerID: "self"}, result{4, true}},
 		} {
 			show(r.nodeConns, voteFor(step.vote.ServerID, step.vote.Term))
 

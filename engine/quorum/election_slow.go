@@ -29,9 +29,9 @@ const (
 func (nc *nodeConn) countAttempts(record Record) {
 	mayHaveMissedBatches := !nc.record.Remembers || time.Since(nc.polledAt) > pollGapMax
 	switch {
-	case record.Promised.ServerID != nc.record.Promised.ServerID, mayHaveMissedBatches:
+	case record.VotedFor.ServerID != nc.record.VotedFor.ServerID, mayHaveMissedBatches:
 		nc.attempts = 1
-	case record.Promised.Term != nc.record.Promised.Term:
+	case record.VotedFor.Term != nc.record.VotedFor.Term:
 		nc.attempts++
 	case record.Last != nc.record.Last && record.Last.Term == nc.record.Last.Term: // rule: a second batch ends the retries
 		// The first batch of a term proves nothing, because its answer may have been lost.
@@ -42,7 +42,7 @@ func (nc *nodeConn) countAttempts(record Record) {
 // showsRetry reports that another server has had its term, and is trying again. After a loss of data, that server may
 // have the only copy of the state, so it is left alone. The caller must hold Server.mu.
 func (nc *nodeConn) showsRetry(record Record) bool {
-	return nc.attempts > 1 && record.Remembers && record.Promised.ServerID != nc.s.cfg.ID
+	return nc.attempts > 1 && record.Remembers && record.VotedFor.ServerID != nc.s.cfg.ID
 }
 
 // outbidRetries makes this server's next term larger than those that a retrying server may have taken meanwhile. The
@@ -56,7 +56,7 @@ func (s *Server) outbidRetries() {
 
 // noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The caller must
 // hold Server.mu.
-func (nc *nodeConn) noteFailedRead(p Promise) {
+func (nc *nodeConn) noteFailedRead(p Vote) {
 	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
 	timedOut := nc.ballot.term == p.Term || errors.Is(nc.err, context.DeadlineExceeded)
 	if timedOut && nc.integrity.damage == nil && !nc.isSlow() {

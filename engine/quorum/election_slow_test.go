@@ -137,7 +137,7 @@ func TestASlowCandidateLeavesAHealthyServerATurn(t *testing.T) {
 					c.startWithBandwidth("slow", 500)
 					time.Sleep(2 * time.Second)
 					c.first.setFault(quorumtest.Silence)
-					votedFor := func() string { return record(t, c.nodes[0]).Promised.ServerID }
+					votedFor := func() string { return record(t, c.nodes[0]).VotedFor.ServerID }
 					testenv.AwaitEqual(t, "the vote", "slow", votedFor)
 
 					healthy := c.startWithBandwidth("healthy", unlimited)

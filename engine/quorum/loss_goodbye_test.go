@@ -119,7 +119,7 @@ func TestNeitherALeaderNorACandidateSaysGoodbye(t *testing.T) {
 		}
 		follower.hold("check", a)
 		leader.crash()
-		for record(s.T, s.nodes[a]).Promised.ServerID != "follower" {
+		for record(s.T, s.nodes[a]).VotedFor.ServerID != "follower" {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if got := follower.Retire(); got != nil {

@@ -99,7 +99,7 @@ func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 		time.Sleep(time.Second)
 		leader.deliverHeld("report", all...)
 		time.Sleep(1490 * time.Millisecond) // The shortest election timeout is 1.5 s.
-		if got := record(s.T, s.nodes[a]).Promised.ServerID; got != "leader" {
+		if got := record(s.T, s.nodes[a]).VotedFor.ServerID; got != "leader" {
 			s.Errorf("got a vote for the %s, want it to wait for the server that offers its state", got)
 		}
 	})

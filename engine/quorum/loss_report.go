@@ -125,7 +125,7 @@ func (s *Server) observeState(record Record) {
 		// One poll can show both a leader's resignation and the vote for its successor, which must not be interrupted.
 		// A vote that comes with the first batch that this server sees does not count, because its age is unknown.
 		// A move, a restore or a dead candidate may have left it.
-		votedSinceBatch := record.Promised.Term > record.Last.Term
+		votedSinceBatch := record.VotedFor.Term > record.Last.Term
 		if votedSinceBatch && s.sawState { // rule: a vote counts even if the same poll shows a new batch
 			s.failedTerms = 1
 		}
@@ -149,9 +149,9 @@ func (nc *nodeConn) sendReport(ctx context.Context, conn Conn) error {
 	record := nc.record
 	report := Report{Seen: s.sawState, Longest: s.longestTTL, Newest: s.newestSeen.Term}
 	report.Seen = report.Seen || record.Report.Seen // This server may have started after the loss.
-	report.WitnessTerm = record.Promised.Term
+	report.WitnessTerm = record.VotedFor.Term
 	report.Witnesses = s.cfg.ID
-	report.RivalTerm = election.RivalTerm(s.cfg.ID, s.commits, election.Vote(record.Promised))
+	report.RivalTerm = election.RivalTerm(s.cfg.ID, s.commits, election.Vote(record.VotedFor))
 	if s.snapshot().HoldsNewest() { // rule: a former leader offers its state
 		report.Term = s.history.newest().Term
 	}

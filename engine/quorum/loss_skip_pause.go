@@ -57,9 +57,9 @@ func (s *Server) noteServers(ids ...string) {
 // a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Server.mu.
 func (s *Server) forgetStoppedLeader(record Record) {
 	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
-	handedOver := record.Remembers && record.Last.Term == record.Promised.Term && record.Leader == ""
+	handedOver := record.Remembers && record.Last.Term == record.VotedFor.Term && record.Leader == ""
 	if handedOver && !s.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly need not vouch
-		delete(s.knownServers, record.Promised.ServerID)
+		delete(s.knownServers, record.VotedFor.ServerID)
 	}
 }
 
@@ -153,7 +153,7 @@ func (leadership *Leadership) Dismiss(goodbye Goodbye) {
 
 // noteCommit notes that a batch was committed under the vote, with this longest TTL in its state. The caller must hold
 // Server.mu.
-func (s *Server) noteCommit(vote Promise, longest time.Duration) {
+func (s *Server) noteCommit(vote Vote, longest time.Duration) {
 	commit := election.Commit{Vote: election.Vote(vote), Longest: longest}
 	for i, known := range slices.Backward(s.commits) {
 		if known.Vote == commit.Vote {
@@ -167,14 +167,14 @@ func (s *Server) noteCommit(vote Promise, longest time.Duration) {
 
 // awaitKnownServers waits for known servers that are slow to find the node, if only their reports are missing. The
 // candidate's heartbeats keep the others from campaigning meanwhile.
-func (s *Server) awaitKnownServers(ctx context.Context, p Promise, plan election.Plan) {
-	setBusy := func(vote Promise) {
+func (s *Server) awaitKnownServers(ctx context.Context, p Vote, plan election.Plan) {
+	setBusy := func(vote Vote) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.busyVote = vote
 	}
 	setBusy(p)
-	defer setBusy(Promise{})
+	defer setBusy(Vote{})
 	s.waitUntil(ctx, election.ReconnectWait, func() bool {
 		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.ballot.term == p.Term }) == 0
 		return lostVote || !s.snapshotOfVoters(p, plan).AwaitsKnownServers()

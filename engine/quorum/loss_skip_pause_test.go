@@ -56,8 +56,8 @@ func (c sharedConn) Record(ctx context.Context) (quorum.Record, error) {
 	return markShared(record, err)
 }
 
-func (c sharedConn) Promise(ctx context.Context, p quorum.Promise, cluster quorum.Cluster) (quorum.Record, error) {
-	return markShared(c.Conn.Promise(ctx, p, cluster))
+func (c sharedConn) RequestVote(ctx context.Context, p quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
+	return markShared(c.Conn.RequestVote(ctx, p, cluster))
 }
 
 // markShared makes a node in memory look like a Redis, which other servers may reach at any time.
@@ -370,7 +370,7 @@ func (p oneNodeServer) loseElectionTo(rival oneNodeServer) {
 }
 
 func (s *scenario) awaitVoteFor(candidate oneNodeServer) {
-	for record(s.T, s.nodes[a]).Promised.ServerID != candidate.name {
+	for record(s.T, s.nodes[a]).VotedFor.ServerID != candidate.name {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -571,7 +571,7 @@ func TestAFrozenLeaderOfFormat3PausesForASuccessorThatDiedWithTheData(t *testing
 	runScenario(t, func(s *scenario) {
 		conn, _ := s.nodes[a].Connect(s.Context())
 		format3 := quorum.Cluster{Name: "a single node; format 3"}
-		if _, err := conn.Promise(s.Context(), quorum.Promise{Term: 1, ServerID: "old"}, format3); err != nil {
+		if _, err := conn.RequestVote(s.Context(), quorum.Vote{Term: 1, ServerID: "old"}, format3); err != nil {
 			s.Fatal(err)
 		}
 		leader, successor := s.startOnOneNode("leader"), s.startOnOneNode("successor")

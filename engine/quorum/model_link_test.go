@@ -32,7 +32,7 @@ type answer struct {
 
 // writeCall has the arguments of Conn.Write.
 type writeCall struct {
-	vote       Promise
+	vote       Vote
 	prev, last Last
 	entries    []Entry
 }
@@ -107,7 +107,7 @@ type linkConn struct {
 }
 
 // Send implements Sender. If the real code awaits a write that has not arrived yet, it arrives at that moment.
-func (c linkConn) Send(_ context.Context, p Promise, prev, last Last, batch []Entry) (await func() error) {
+func (c linkConn) Send(_ context.Context, p Vote, prev, last Last, batch []Entry) (await func() error) {
 	l := &c.driver.links[c.node]
 	l.sent = append(slices.Clip(l.sent), writeCall{vote: p, prev: prev, last: last, entries: slices.Clone(batch)})
 	return func() error {

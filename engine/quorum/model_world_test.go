@@ -315,10 +315,10 @@ func (m *model) intactNodes(w *world) (nodes nodeSet) {
 // isInCharge reports whether a server serves, and all nodes show that to anybody who polls them.
 func (m *model) isInCharge(w *world, i uint8) bool {
 	r := m.server(w, i)
-	vote := Promise{Term: r.leadershipTerm, ServerID: serverName(i)}
+	vote := Vote{Term: r.leadershipTerm, ServerID: serverName(i)}
 	for n := range m.nodes {
 		record := &m.node(w, n).record
-		if !record.Remembers || record.Promised != vote || record.Last.Term != vote.Term {
+		if !record.Remembers || record.VotedFor != vote || record.Last.Term != vote.Term {
 			return false
 		}
 	}

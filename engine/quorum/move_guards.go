@@ -66,7 +66,7 @@ func (m *move) longestKnownTTL() (longest time.Duration) {
 func (m *move) hasSwappedLists(target *member) bool {
 	last := target.record.Last
 	isSource := slices.ContainsFunc(m.sources, func(source *member) bool { return source.record.Last == last })
-	isEmptyOrCopy := last == Last{} || last.Term == target.record.Promised.Term
+	isEmptyOrCopy := last == Last{} || last.Term == target.record.VotedFor.Term
 	return m.oldList == m.newList && target.label().status.isMoving() && !isSource && !isEmptyOrCopy
 }
 
@@ -76,10 +76,10 @@ func (m *move) hasSwappedLists(target *member) bool {
 func (m *move) areOutdatedMarks(marked []*member) bool {
 	var markTerm int64
 	for _, source := range marked {
-		markTerm = max(markTerm, source.record.Promised.Term)
+		markTerm = max(markTerm, source.record.VotedFor.Term)
 	}
 	return len(marked) > 0 && slices.ContainsFunc(m.targets, func(target *member) bool {
-		return m.isLockedOut(target) && target.record.Promised.Term > markTerm
+		return m.isLockedOut(target) && target.record.VotedFor.Term > markTerm
 	})
 }
 

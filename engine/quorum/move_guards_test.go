@@ -375,8 +375,8 @@ func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
 			before := record(t, d)
 			conn, err := d.Connect(t.Context())
 			testenv.NoError(t, err)
-			vote := quorum.Promise{Term: before.Promised.Term + 1, ServerID: "second"}
-			_, err = conn.Promise(t.Context(), vote, quorum.Cluster{Name: before.Cluster})
+			vote := quorum.Vote{Term: before.VotedFor.Term + 1, ServerID: "second"}
+			_, err = conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: before.Cluster})
 			testenv.NoError(t, errors.Join(err, conn.Close()))
 			nodes.replay("begin a d 1")
 		}

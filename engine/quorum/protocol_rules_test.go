@@ -25,7 +25,7 @@ import (
 //   - A comment such as "on a and c" names the nodes that get a batch.
 
 // If votes were not confirmed, the second server would lead with what a and b had when they voted, and lose x=new.
-func TestAPromiseForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
+func TestAVoteForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
 		first, second := s.startManualServer("first"), s.startManualServer("second")
@@ -74,7 +74,7 @@ func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 	})
 }
 
-func TestAWriteThatComesAfterAnotherPromiseIsRefused(t *testing.T) {
+func TestAWriteThatComesAfterAnotherVoteIsRefused(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
 		first, second := s.startManualServer("first"), s.startManualServer("second")

@@ -113,9 +113,9 @@ func TestARestartWithIOThreadsOnEitherSideCountsAsALoss(t *testing.T) {
 					info = info[:1]
 				}
 				conn := connect(t, nodeAt(t, "redis://"+test.user+"@"+poseAs(t, server, info...)))
-				vote := quorum.Promise{Term: int64(i + 1), ServerID: "me"}
+				vote := quorum.Vote{Term: int64(i + 1), ServerID: "me"}
 
-				got, err := conn.Promise(t.Context(), vote, quorum.Cluster{Name: "a", Durable: test.declared})
+				got, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: test.declared})
 
 				if want := before == 1 && threads == 1; err != nil || got.Remembers != want {
 					t.Errorf("from %d to %d threads: Remembers = %t, %v; want %t", before, threads, got.Remembers, err, want)
@@ -136,7 +136,7 @@ func TestIOThreadsThatStartEndTheConnectionOfADeclaredNode(t *testing.T) {
 	addr := disguise(t, server, "valkey_version:", "other:", "redis_version:", "redis_version:8.8.0\r\nother:",
 		"configured_hz:11", "io_thread_1:clients=1")
 	conn := connect(t, nodeAt(t, "redis://blocked@"+addr))
-	_, err := conn.Promise(t.Context(), quorum.Promise{Term: 1, ServerID: "me"}, quorum.Cluster{Name: "a", Durable: true})
+	_, err := conn.RequestVote(t.Context(), quorum.Vote{Term: 1, ServerID: "me"}, quorum.Cluster{Name: "a", Durable: true})
 	testenv.NoError(t, err)
 	mustRecord(t, conn)
 

@@ -23,8 +23,8 @@ type condition struct {
 	mutants            map[string]string
 }
 
-// promiseMutants are for the check with which four scripts begin. A promise is "term run server_id".
-var promiseMutants = map[string]string{
+// voteMutants are for the check with which four scripts begin. A promise is "term run server_id".
+var voteMutants = map[string]string{
 	"removed":                  "false",
 	"passes without a promise": "promised and promised ~= ARGV[1]",
 	"ignores the term":         "string.match(promised or '', ' .*') ~= string.match(ARGV[1], ' .*')",
@@ -86,7 +86,7 @@ var conditions = []condition{
 		"only in the same run": "its_run == run and fields or 0",
 	}},
 
-	{"read.lua", "promise", "promised ~= ARGV[1]", promiseMutants},
+	{"read.lua", "promise", "promised ~= ARGV[1]", voteMutants},
 	{"read.lua", "size", "tonumber(fields) == redis.call('HLEN', KEYS[1])", sizeMutants("KEYS[1]")},
 	{"read.lua", "a check has no page", "cursor == ''", map[string]string{
 		"removed":                    "false",
@@ -122,7 +122,7 @@ var conditions = []condition{
 		"never omits": "false",
 	}},
 
-	{"write.lua", "promise", "promised ~= ARGV[1]", promiseMutants},
+	{"write.lua", "promise", "promised ~= ARGV[1]", voteMutants},
 	{"write.lua", "size", "tonumber(fields) ~= before", map[string]string{
 		"removed":         "false",
 		"allows too few":  "(tonumber(fields) or 0) < before",
@@ -148,7 +148,7 @@ var conditions = []condition{
 		"only if it shrank": "after < before",
 	}},
 
-	{"put.lua", "promise", "promised ~= ARGV[1]", promiseMutants},
+	{"put.lua", "promise", "promised ~= ARGV[1]", voteMutants},
 	{"put.lua", "order", "(parts or '0') ~= ARGV[2]", map[string]string{
 		"removed":                "false",
 		"allows any first part":  "parts and parts ~= ARGV[2]",
@@ -160,7 +160,7 @@ var conditions = []condition{
 		"stops after 4000": "i = 3, math.min(3, #ARGV),",
 	}},
 
-	{"end.lua", "promise", "promised ~= ARGV[1]", promiseMutants},
+	{"end.lua", "promise", "promised ~= ARGV[1]", voteMutants},
 	{"end.lua", "parts", "parts ~= ARGV[2]", map[string]string{
 		"removed":         "false",
 		"allows too few":  "tonumber(parts or 0) > tonumber(ARGV[2])",

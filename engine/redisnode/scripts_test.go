@@ -81,8 +81,8 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 
 			report := quorum.Report{Seen: wantReport} // Without Seen, nothing is sent.
 			testenv.NoError(t, conn.(quorum.Reporter).Report(t.Context(), report, true /* durable */))
-			vote := quorum.Promise{Term: 2, ServerID: "me"}
-			record, err := conn.Promise(t.Context(), vote, quorum.Cluster{Name: "a", Durable: true})
+			vote := quorum.Vote{Term: 2, ServerID: "me"}
+			record, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: true})
 
 			testenv.NoError(t, err)
 			if record.Remembers {
