@@ -67,7 +67,7 @@ func ReadFile(path string) (quorum.Image, error) {
 		damage = cmp.Or(damage, err)
 	}
 	image := quorum.Image{
-		Record: quorum.Record{Cluster: r.Cluster, Remembers: r.HasState, VotedFor: r.VotedFor, Last: r.Last},
+		Record: quorum.Record{Cluster: r.Cluster, Intact: r.HasState, VotedFor: r.VotedFor, Last: r.Last},
 		State:  states[r.StateIndex],
 	}
 	image.Record.Longest = millis.Parse(image.State[quorum.KeyLongest])

@@ -30,7 +30,7 @@ func (leadership *Leadership) Snapshot() Image {
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
 	cluster := label{nodes: leadership.s.nodeList, format: leadership.format}.String()
-	return Image{Record{Cluster: cluster, Remembers: true, Last: h.newest()}, state}
+	return Image{Record{Cluster: cluster, Intact: true, Last: h.newest()}, state}
 }
 
 // WriteBackup writes a Snapshot for ReadBackup. It includes the cluster's secret.
@@ -80,7 +80,7 @@ func ReadBackupWithin(r io.Reader, checkMemory func(bytes int) error) (Image, er
 	if !errors.Is(err, io.EOF) {
 		return Image{}, fmt.Errorf("%w (%w)", ErrDamaged, err)
 	}
-	return Image{Record{Cluster: header.Cluster, Remembers: true, Last: header.Last}, state}, nil
+	return Image{Record{Cluster: header.Cluster, Intact: true, Last: header.Last}, state}, nil
 }
 
 // checkedReader stops the decoder of a backup before memory runs out, also in the middle of a huge entry.

@@ -81,7 +81,7 @@ func verify(state map[string]string, record Record, check func(key, value string
 	hasAllEntries := writtenInLastTerm && count == len(state)
 
 	// A cold start allows for a node that is known to lack entries.
-	knownIncomplete := !record.Remembers && !hasAllEntries
+	knownIncomplete := !record.Intact && !hasAllEntries
 	// The last leader's release wrote no checksums.
 	predatesChecksums := !writtenInLastTerm && parseLabel(record.Cluster).format == oldestFormat && len(state) > 0
 	if !knownIncomplete && !predatesChecksums {
@@ -100,7 +100,7 @@ func verify(state map[string]string, record Record, check func(key, value string
 func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
 	s := nc.s
 	s.mu.Lock()
-	record := Record{Cluster: nc.record.Cluster, Last: nc.last, Remembers: nc.ballot.intact}
+	record := Record{Cluster: nc.record.Cluster, Last: nc.last, Intact: nc.ballot.intact}
 	s.mu.Unlock()
 	sum, err := verify(state, record, s.cfg.Check)
 	if err == nil {
@@ -112,7 +112,7 @@ func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
 	nc.integrity.damage = err
 	nc.integrity.damagedAt = nc.last
 	nc.ballot.intact = false
-	nc.record.Remembers = false
+	nc.record.Intact = false
 	nc.updateStatus()
 	signal(nc.wake)
 	return sum, false
@@ -128,11 +128,11 @@ func (nc *nodeConn) markIfDamaged(record Record) Record {
 	if record.Last == (Last{}) {
 		nc.integrity.damage = nil
 		nc.integrity.damagedAt = Last{}
-		if record.Remembers || record.Leader != "" || record.Longest > 0 {
+		if record.Intact || record.Leader != "" || record.Longest > 0 {
 			nc.integrity.damage = fmt.Errorf("%w (the number of its last write is unreadable)", ErrDamaged)
 		}
 	}
-	record.Remembers = record.Remembers && nc.integrity.damage == nil
+	record.Intact = record.Intact && nc.integrity.damage == nil
 	return record
 }
 

@@ -54,7 +54,7 @@ func noChange(*Record) {}
 func afterLoss(change nodeChange) nodeChange {
 	return func(r *Record) {
 		change(r)
-		r.Remembers = false
+		r.Intact = false
 	}
 }
 
@@ -71,7 +71,7 @@ func show(nodeConns []*nodeConn, changes ...nodeChange) {
 	for _, change := range changes {
 		time.Sleep(pollEvery)
 		record := nodeConns[0].record
-		record.Remembers = true
+		record.Intact = true
 		record.Time = time.Unix(1, 0) // A later clock would decide the next term.
 		change(&record)
 		for _, nc := range nodeConns {

@@ -27,7 +27,7 @@ const (
 
 // countAttempts updates nc.attempts. record is about to replace nc.record. The caller must hold Server.mu.
 func (nc *nodeConn) countAttempts(record Record) {
-	mayHaveMissedBatches := !nc.record.Remembers || time.Since(nc.polledAt) > pollGapMax
+	mayHaveMissedBatches := !nc.record.Intact || time.Since(nc.polledAt) > pollGapMax
 	switch {
 	case record.VotedFor.ServerID != nc.record.VotedFor.ServerID, mayHaveMissedBatches:
 		nc.attempts = 1
@@ -42,7 +42,7 @@ func (nc *nodeConn) countAttempts(record Record) {
 // showsRetry reports that another server has had its term, and is trying again. After a loss of data, that server may
 // have the only copy of the state, so it is left alone. The caller must hold Server.mu.
 func (nc *nodeConn) showsRetry(record Record) bool {
-	return nc.attempts > 1 && record.Remembers && record.VotedFor.ServerID != nc.s.cfg.ID
+	return nc.attempts > 1 && record.Intact && record.VotedFor.ServerID != nc.s.cfg.ID
 }
 
 // outbidRetries makes this server's next term larger than those that a retrying server may have taken meanwhile. The

@@ -181,7 +181,7 @@ func TestANewServerWithAStaleAddressDoesNotReplaceTheLeadersState(t *testing.T) 
 }
 
 // The node loses data, and all servers stay on it. A cold start takes 1 s. Before that, a follower waits 5 s for the
-// last leader, or 60 s for DNS if the node is marked as an old primary ("left"). Record.Remembers is true again once a
+// last leader, or 60 s for DNS if the node is marked as an old primary ("left"). Record.Intact is true again once a
 // leader has stored its state on the node.
 func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -204,7 +204,7 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 				}
 				s.moveAddress() // No server finds node b.
 				began := time.Now()
-				for !record(s.T, s.nodes[a]).Remembers && time.Since(began) < 2*time.Minute {
+				for !record(s.T, s.nodes[a]).Intact && time.Since(began) < 2*time.Minute {
 					time.Sleep(250 * time.Millisecond)
 				}
 				if got := time.Since(began); got < test.want || got > test.want+time.Second {

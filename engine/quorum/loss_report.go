@@ -97,7 +97,7 @@ func (r Report) forElection() election.Report {
 func (nc *nodeConn) givenUp() bool {
 	reportsGivenUp := func(other *nodeConn) bool {
 		record := &other.record
-		if !other.up || record.Remembers || record.Report.GivenUp == "" {
+		if !other.up || record.Intact || record.Report.GivenUp == "" {
 			return false
 		}
 		age := record.Time.Sub(time.Unix(record.Report.GivenUpAt, 0))
@@ -131,10 +131,10 @@ func (s *Server) observeState(record Record) {
 		}
 		s.sawState = true
 	}
-	if newer && record.Remembers && !s.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
+	if newer && record.Intact && !s.snapshot().Cold() { // rule: a TTL that is no longer in use does not lengthen the pause
 		s.longestTTL = 0
 	}
-	if newer || record.Remembers {
+	if newer || record.Intact {
 		s.longestTTL = max(s.longestTTL, record.Longest)
 	}
 	if heldNewest { // rule: a leader has seen its own batches, also those that no poll has shown
@@ -162,7 +162,7 @@ func (nc *nodeConn) sendReport(ctx context.Context, conn Conn) error {
 	s.mu.Unlock()
 	reporter, ok := conn.(Reporter)
 	isNews := report.Seen && record.Report.merge(report) != record.Report
-	if ok && isNews && !record.Remembers { // rule: every server reports to the nodes that lost data
+	if ok && isNews && !record.Intact { // rule: every server reports to the nodes that lost data
 		return nc.callWithTimeout(func() error { return reporter.Report(ctx, report, s.cfg.Durable) })
 	}
 	return nil

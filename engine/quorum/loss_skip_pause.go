@@ -57,7 +57,7 @@ func (s *Server) noteServers(ids ...string) {
 // a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Server.mu.
 func (s *Server) forgetStoppedLeader(record Record) {
 	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
-	handedOver := record.Remembers && record.Last.Term == record.VotedFor.Term && record.Leader == ""
+	handedOver := record.Intact && record.Last.Term == record.VotedFor.Term && record.Leader == ""
 	if handedOver && !s.snapshot().HoldsNewest() { // rule: a leader that has stopped cleanly need not vouch
 		delete(s.knownServers, record.VotedFor.ServerID)
 	}

@@ -52,7 +52,7 @@ func (a *nodeAddress) Connect(ctx context.Context) (quorum.Conn, error) {
 
 func (c sharedConn) Record(ctx context.Context) (quorum.Record, error) {
 	record, err := c.Conn.Record(ctx)
-	record.Left = c.isLeft() && !record.Remembers
+	record.Left = c.isLeft() && !record.Intact
 	return markShared(record, err)
 }
 

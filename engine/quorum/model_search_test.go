@@ -143,7 +143,7 @@ func (m *model) describeCall(before, after *world, s step, termZero int64) strin
 	was, is := m.server(before, s.server), m.server(after, s.server)
 	old, record := m.node(before, s.node).record, m.node(after, s.node).record
 	node := "node " + nodeName(s.node)
-	if !old.Remembers {
+	if !old.Intact {
 		node += " (out)"
 	}
 	var text string

@@ -305,7 +305,7 @@ func (m *model) highestTerm(w *world) (term int64) {
 
 func (m *model) intactNodes(w *world) (nodes nodeSet) {
 	for n := range m.nodes {
-		if m.node(w, n).record.Remembers {
+		if m.node(w, n).record.Intact {
 			nodes.add(n)
 		}
 	}
@@ -318,7 +318,7 @@ func (m *model) isInCharge(w *world, i uint8) bool {
 	vote := Vote{Term: r.leadershipTerm, ServerID: serverName(i)}
 	for n := range m.nodes {
 		record := &m.node(w, n).record
-		if !record.Remembers || record.VotedFor != vote || record.Last.Term != vote.Term {
+		if !record.Intact || record.VotedFor != vote || record.Last.Term != vote.Term {
 			return false
 		}
 	}

@@ -289,7 +289,7 @@ func (m *move) survey() (from, to *listSurvey) {
 
 // timeForStragglers returns how much longer a survey waits for the nodes that have not answered yet.
 func (m *move) timeForStragglers(from, to *listSurvey) time.Duration {
-	canMove := to.silence() == "" && from.most(func(node *member) bool { return node.record.Remembers })
+	canMove := to.silence() == "" && from.most(func(node *member) bool { return node.record.Intact })
 	// If one old node is in service and one is empty, a slow third one decides whether there are two clusters.
 	outOfService := from.most(func(node *member) bool { return !from.saysInService(node) })
 	oldIsKnown := from.inService() || outOfService || (from.most(hasAnswered) && m.saysMoved(from, to))

@@ -32,7 +32,7 @@ func (m *move) awaitRecovery() error {
 // timeForRecovery returns how long awaitRecovery waits in total, judging by the current records. The servers get as
 // much time as in a cold start.
 func (m *move) timeForRecovery() time.Duration {
-	intact := filter(m.sources, func(source *member) bool { return source.record.Remembers })
+	intact := filter(m.sources, func(source *member) bool { return source.record.Intact })
 	hasOffer := func(source *member) bool { return source.record.Report.Term > 0 }
 	hadLeader := func(source *member) bool { return source.record.Leader != "" || source.record.Report.Seen }
 	takesReports := func(source *member) bool { return source.label().check(m.oldList) == nil }
@@ -100,7 +100,7 @@ func (nc *nodeConn) checkLabel(record Record) error {
 		}
 		return err
 	}
-	if record.Remembers { // rule: a move back returns a node to its servers
+	if record.Intact { // rule: a move back returns a node to its servers
 		nc.moveMark = ""
 	}
 	if nc.moveMark != "" && nc.s.snapshot().Cold() { // rule: no cold start on a node that a move has taken

@@ -115,7 +115,7 @@ func (m *move) whyUnproven(target *member, locationMatches bool) string {
 	case l.status == statusMoved(m.destination) || l.nodes != m.oldList:
 		// The data was copied already, and only labels are left to change.
 		return ""
-	case !target.record.Original || !target.record.Remembers || target.record.ProcessID == "":
+	case !target.record.Original || !target.record.Intact || target.record.ProcessID == "":
 		return "was restarted, failed over or copied since it was last used"
 	case l.status == statusInService && slices.ContainsFunc(m.members, hasLaterTerm):
 		return "missed the last leader's writes, so it may have been replaced"

@@ -163,7 +163,7 @@ func TestAnInterruptedReloadLeavesNothing(t *testing.T) {
 
 					test.interrupt(s, leader, step)
 
-					if !test.reloadedByOther && record(s.T, s.nodes[c]).Remembers {
+					if !test.reloadedByOther && record(s.T, s.nodes[c]).Intact {
 						s.Error("the node is intact after half a reload")
 					}
 

@@ -117,8 +117,8 @@ func TestARestartWithIOThreadsOnEitherSideCountsAsALoss(t *testing.T) {
 
 				got, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: test.declared})
 
-				if want := before == 1 && threads == 1; err != nil || got.Remembers != want {
-					t.Errorf("from %d to %d threads: Remembers = %t, %v; want %t", before, threads, got.Remembers, err, want)
+				if want := before == 1 && threads == 1; err != nil || got.Intact != want {
+					t.Errorf("from %d to %d threads: Remembers = %t, %v; want %t", before, threads, got.Intact, err, want)
 				}
 				testenv.NoError(t, conn.Put(t.Context(), vote, 0, nil))
 				testenv.NoError(t, conn.End(t.Context(), vote, 1, quorum.Last{Term: vote.Term, Number: 1}))

@@ -42,7 +42,7 @@ func TestAHashWithOneFieldOfPermitdIsNoForeignKey(t *testing.T) {
 
 			conn, _, _ := connectAndLoad(t, nodeAt(t, server.Addr))
 
-			if got := mustRecord(t, conn); !got.Remembers {
+			if got := mustRecord(t, conn); !got.Intact {
 				t.Errorf("got %+v, want a repaired node", got)
 			}
 		})

@@ -85,7 +85,7 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 			record, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: true})
 
 			testenv.NoError(t, err)
-			if record.Remembers {
+			if record.Intact {
 				t.Error("got a node that remembers, want one that is out")
 			}
 			if record.Report.Seen != wantReport {
