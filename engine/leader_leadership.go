@@ -50,8 +50,8 @@ type leaderLeadership interface {
 	Reassure()
 	// Dismiss takes the last message of a follower that stops. A pause can then be skipped without that follower.
 	Dismiss(goodbye quorum.Goodbye)
-	// MergeSkips exchanges with a follower what both know of losses of data, and of skipped recovery pauses.
-	MergeSkips(heard []quorum.Skip) []quorum.Skip
+	// MergeRecoveryEvents exchanges with a follower what both know of losses of data, and of skipped recovery pauses.
+	MergeRecoveryEvents(heard []quorum.RecoveryEvent) []quorum.RecoveryEvent
 
 	// These methods serve operators.
 

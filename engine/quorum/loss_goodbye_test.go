@@ -219,9 +219,9 @@ func TestOnlyAPrimaryThatWasLeftDelaysTheElectionByAMinute(t *testing.T) {
 // If a loss has had no pause, the leader begins a new leadership with one.
 func (p *scriptedServer) exchangeEvents(leader *scriptedServer) {
 	p.reconnect(all...)
-	fromServer := p.MergeSkips(nil)
-	fromLeader := leader.MergeSkips(fromServer)
-	p.MergeSkips(fromLeader)
+	fromServer := p.MergeRecoveryEvents(nil)
+	fromLeader := leader.MergeRecoveryEvents(fromServer)
+	p.MergeRecoveryEvents(fromLeader)
 }
 
 // expectNoNewPause ends the pause as an operator would, and checks that the returning server causes no further pause.
@@ -323,7 +323,7 @@ func TestEachLossThatPassedForAFirstStartCausesItsOwnPause(t *testing.T) {
 func TestAPauseDoesNotCoverALaterLossInASmallerTerm(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		witness := s.startManualServer("witness")
-		known := witness.MergeSkips([]quorum.Skip{{Term: s.term + 1000, Paid: time.Hour}})
+		known := witness.MergeRecoveryEvents([]quorum.RecoveryEvent{{Term: s.term + 1000, Paid: time.Hour}})
 		s.seedOldValue()
 		s.awaitReconnects()
 		witness.disconnect(all...)

@@ -23,9 +23,9 @@ const (
 	commitsMax = 32
 )
 
-// Skip is a recovery event: a skipped pause, a loss that was noticed late, or a committed pause. Callers only pass it
-// on, as JSON; see Server.MergeSkips.
-type Skip = election.RecoveryEvent
+// RecoveryEvent is a recovery event: a skipped pause, a loss that was noticed late, or a committed pause. Callers only pass it
+// on, as JSON; see Server.MergeRecoveryEvents.
+type RecoveryEvent = election.RecoveryEvent
 
 // tenure is the time in which, as far as it knows, this server has been the only writer of the state in its memory. It
 // can span several leaderships, and ends when the server reads a state from a node or finds a loss.
@@ -185,19 +185,19 @@ func (s *Server) awaitKnownServers(ctx context.Context, p Vote, plan election.Pl
 // the whole state in its memory, and the others vouched for it.
 func (leadership *Leadership) SkippedPause() bool { return leadership.loss.skippedPause }
 
-// MergeSkips takes in the recovery events that another server knows of, and returns all that this server knows of
+// MergeRecoveryEvents takes in the recovery events that another server knows of, and returns all that this server knows of
 // now, which are 8 at most. The caller must not change the result.
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
 // If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its leadership.
-func (s *Server) MergeSkips(heard []Skip) []Skip {
+func (s *Server) MergeRecoveryEvents(heard []RecoveryEvent) []RecoveryEvent {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mergeEvents(heard...)
 	return s.recoveryEvents
 }
 
-// mergeEvents is MergeSkips with Server.mu held.
+// mergeEvents is MergeRecoveryEvents with Server.mu held.
 func (s *Server) mergeEvents(heard ...election.RecoveryEvent) {
 	s.recoveryEvents = election.MergeEvents(s.recoveryEvents, heard)
 	s.commits = election.RecordHiddenCommits(s.recoveryEvents, s.commits)
@@ -207,8 +207,10 @@ func (s *Server) mergeEvents(heard ...election.RecoveryEvent) {
 	}
 }
 
-// MergeSkips is Server.MergeSkips of the server that leads.
-func (leadership *Leadership) MergeSkips(heard []Skip) []Skip { return leadership.s.MergeSkips(heard) }
+// MergeRecoveryEvents is Server.MergeRecoveryEvents of the server that leads.
+func (leadership *Leadership) MergeRecoveryEvents(heard []RecoveryEvent) []RecoveryEvent {
+	return leadership.s.MergeRecoveryEvents(heard)
+}
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
 // of the leadership. The next leadership then begins with the pause and with empty budgets, whoever leads. The caller must hold

@@ -683,9 +683,9 @@ func (s *scenario) skipPauseOverHiddenLoss(
 // rejoin has a server connect to the leader, with which it exchanges the skipped pauses.
 func (p oneNodeServer) rejoin(leader *scriptedServer) {
 	p.reconnect(a)
-	fromLeader := leader.MergeSkips(nil)
-	fromFollower := p.MergeSkips(fromLeader)
-	p.MergeSkips(leader.MergeSkips(fromFollower))
+	fromLeader := leader.MergeRecoveryEvents(nil)
+	fromFollower := p.MergeRecoveryEvents(fromLeader)
+	p.MergeRecoveryEvents(leader.MergeRecoveryEvents(fromFollower))
 }
 
 func TestAServerThatSawAHiddenLossCausesOnePause(t *testing.T) {
@@ -752,7 +752,7 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 			time.Sleep(time.Second)
 			restarted := s.startOnOneNode(fmt.Sprint("restarted", i))
 			restarted.rejoin(s.onlyLeader())
-			if got := len(restarted.MergeSkips(nil)); got != 1 {
+			if got := len(restarted.MergeRecoveryEvents(nil)); got != 1 {
 				s.Errorf("%s knows of %d skips, want 1", restarted.name, got)
 			}
 			state := s.expectPause(0).lastLeadership.State()

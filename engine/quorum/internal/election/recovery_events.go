@@ -22,10 +22,7 @@ const eventsMax = 8
 
 // RecoveryEvent is a skipped pause, a loss that was noticed late (MissedLoss), or a committed pause (Paused).
 // Servers exchange their events, so that an event outlasts its leader.
-type RecoveryEvent = Skip
-
-// Skip is the released name of RecoveryEvent. The type and its fields are public through quorum.Skip.
-type Skip struct {
+type RecoveryEvent struct {
 	// Leader is the ID of the server whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
 	// Since is that server's Tenure.Since. Skipping assumes that no other server led from Since to Term.
