@@ -87,7 +87,7 @@ func (bs *budgets) tenantBalance(sem *semaphore, tenant string) *budget.Balance 
 // chargeGrant charges the cost of r to the budgets of sem and of r's share (tenant), and adds it to p.Cost.
 func (bs *budgets) chargeGrant(sem *semaphore, r *request, p *Permits) {
 	bs.charge(&sem.budgets, r, p)
-	if sem.added.bondsOf(r)&addedRates != 0 {
+	if sem.added.constraintsOf(r)&addedRates != 0 {
 		bs.charge(&sem.added.balance, r, p)
 		sem.added.ratesUsedAt = bs.now
 	}

@@ -122,7 +122,7 @@ func (sem *semaphore) predecessor(r *request) *request {
 		return nil
 	}
 	if sem.tenants == nil {
-		return sem.queue.candidates.firstInTheWay(sem, r.waiter.entry, sem.added.bondsOf(r))
+		return sem.queue.candidates.firstInTheWay(sem, r.waiter.entry, sem.added.constraintsOf(r))
 	}
 	if first := sem.predecessorInTenant(r); first != nil {
 		return first
@@ -135,7 +135,7 @@ func (sem *semaphore) predecessor(r *request) *request {
 	if sem.tenants.budgetShort {
 		e.rank = r.waiter.passedAt.lower(sem.tenants.startTag(sh))
 	}
-	if first := sem.candidatesInTurn().firstInTheWay(sem, outOfTurnFirst(e), sem.added.bondsOf(r)); first != r {
+	if first := sem.candidatesInTurn().firstInTheWay(sem, outOfTurnFirst(e), sem.added.constraintsOf(r)); first != r {
 		return first
 	}
 	return nil // r waits for an addition, and is listed with an earlier tag.

@@ -17,10 +17,10 @@ import (
 //
 // Two more things split waiters into subqueues. A semaphore with Definition.ShareBy has a share for each tenant, and
 // each share has its own. And a limit or a rate that requests have added to an operator's definition holds back
-// only the waiters that name such a thing. Those are a waiter's bonds (queues_named.go). Waiters with different
-// bonds are in different subqueues.
+// only the waiters that name such a thing. Those are a waiter's constraints (queues_named.go). Waiters with different
+// constraints are in different subqueues.
 
-// subqueue has waiters that are served strictly in order. They have the same bonds, and the same share or semaphores.
+// subqueue has waiters that are served strictly in order. They have the same constraints, and the same share or semaphores.
 type subqueue struct {
 	// requestSet has the waiters, by waiter.entry.
 	requestSet
@@ -30,9 +30,9 @@ type subqueue struct {
 	total total
 	// tenant is nil without ShareBy.
 	tenant *tenant
-	// bonds and byTag are set only with a share. byTag is the entry of the candidate in shares.byTag.
-	bonds bonds
-	byTag entry
+	// constraints and byTag are set only with a share. byTag is the entry of the candidate in shares.byTag.
+	constraints constraints
+	byTag       entry
 	// behind is an earlier waiter of the same share that keeps the head from being a candidate. See waitBehindOwnTenant.
 	behind *request
 	// candidate is zero while the subqueue is empty or in a bundle, or while refreshTenant holds its head back.
@@ -46,9 +46,9 @@ type subqueue struct {
 // candidate says where the head of a subqueue or a bundle is listed, so that it can be taken out again.
 type candidate struct {
 	// sem is the semaphore whose queue.candidates has the head.
-	sem   *semaphore
-	head  entry
-	bonds bonds
+	sem         *semaphore
+	head        entry
+	constraints constraints
 }
 
 // subqueueName returns the same name for any order of the semaphores, which it sorts.
@@ -63,22 +63,22 @@ func (qs *queues) subqueueOf(r *request) *subqueue {
 		return r.waiter.subqueue
 	}
 	if tenants := r.semaphores[0].tenants; tenants != nil {
-		return tenants.of(r.lease.Permits[0].Tenant).subqueueFor(tenants.sem.added.bondsOf(r))
+		return tenants.of(r.lease.Permits[0].Tenant).subqueueFor(tenants.sem.added.constraintsOf(r))
 	}
-	return qs.subqueues[subqueueName(r.lease.semaphoreNames())+r.bondsSuffix()]
+	return qs.subqueues[subqueueName(r.lease.semaphoreNames())+r.constraintsSuffix()]
 }
 
 // openSubqueue returns the subqueue for r, and creates it if there is none.
 func (qs *queues) openSubqueue(r *request) *subqueue {
 	if tenants := r.semaphores[0].tenants; tenants != nil { // A request for a semaphore with shares names no other.
-		sh, b := tenants.open(r.lease.Permits[0].Tenant), tenants.sem.added.bondsOf(r)
+		sh, b := tenants.open(r.lease.Permits[0].Tenant), tenants.sem.added.constraintsOf(r)
 		if sh.subqueueFor(b) == nil {
 			name := sh.subqueue.name + b.suffix()
-			sh.bound = append(sh.bound, &subqueue{requestSet: newRequestSet(), name: name, tenant: sh, bonds: b})
+			sh.bound = append(sh.bound, &subqueue{requestSet: newRequestSet(), name: name, tenant: sh, constraints: b})
 		}
 		return sh.subqueueFor(b)
 	}
-	name := subqueueName(r.lease.semaphoreNames()) + r.bondsSuffix()
+	name := subqueueName(r.lease.semaphoreNames()) + r.constraintsSuffix()
 	if qs.subqueues[name] == nil {
 		qs.subqueues[name] = &subqueue{requestSet: newRequestSet(), name: name}
 	}
@@ -153,16 +153,16 @@ func (qs *queues) setCandidate(c *candidate, head entry) {
 	*c = candidate{head: head}
 	if head.r != nil {
 		c.sem = head.r.awaitedAsHead()
-		c.bonds = c.sem.added.bondsOf(head.r)
+		c.constraints = c.sem.added.constraintsOf(head.r)
 	}
 	if *c == old {
 		return
 	}
 	if old.sem != nil {
-		old.sem.queue.candidates.remove(old.head, old.bonds)
+		old.sem.queue.candidates.remove(old.head, old.constraints)
 	}
 	if c.sem != nil {
-		c.sem.queue.candidates.add(head, c.bonds)
+		c.sem.queue.candidates.add(head, c.constraints)
 	}
 	for _, sem := range []*semaphore{old.sem, c.sem} {
 		if sem != nil {
@@ -241,7 +241,7 @@ func bundleName(head *request) string {
 			common = append(common, sem.name)
 		}
 	}
-	return subqueueName(common) + head.bondsSuffix()
+	return subqueueName(common) + head.constraintsSuffix()
 }
 
 func (b *bundle) add(sub *subqueue, head entry) {

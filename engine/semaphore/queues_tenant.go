@@ -39,7 +39,7 @@ type tenantSet struct {
 
 	// latest has the highest time and the highest sequence of all turns so far.
 	latest turn
-	// newestBound has, for each set of bonds, the latest arrival of a granted request with those bonds.
+	// newestBound has, for each set of constraints, the latest arrival of a granted request with those constraints.
 	newestBound [addedLimit | addedRates + 1]time.Duration
 	tags
 }
@@ -58,7 +58,7 @@ type tenant struct {
 	name    string
 	// permits counts the share's permits that are held, or released but still blocked by MinHold.
 	permits int
-	// subqueue has the waiters that no addition binds, and bound has a subqueue for each other set of bonds that has
+	// subqueue has the waiters that no addition binds, and bound has a subqueue for each other set of constraints that has
 	// occurred (queues_named.go).
 	subqueue subqueue
 	bound    []*subqueue
@@ -178,10 +178,10 @@ func (sh *tenant) subqueues(yield func(*subqueue) bool) {
 	}
 }
 
-// subqueueFor returns the subqueue of sh for the waiters with these bonds, or nil if there is none.
-func (sh *tenant) subqueueFor(b bonds) *subqueue {
+// subqueueFor returns the subqueue of sh for the waiters with these constraints, or nil if there is none.
+func (sh *tenant) subqueueFor(b constraints) *subqueue {
 	for sub := range sh.subqueues {
-		if sub.bonds == b {
+		if sub.constraints == b {
 			return sub
 		}
 	}
@@ -283,13 +283,13 @@ func (ss *tenantSet) savedTurn(r *request) turn {
 func (qs *queues) refreshTenant(sh *tenant) {
 	ss := sh.tenants
 	qs.stopAlarm(&sh.payable)
-	var heads entriesByBonds
+	var heads entriesByConstraints
 	selfBlocked := sh.waiting() > 0
 	for sub := range sh.subqueues {
 		if head, ok := sub.Min(); ok {
 			selfBlocked = selfBlocked && qs.tenantBlocks(ss.sem, head.r)
-			heads[sub.bonds] = qs.refreshHead(sh, head.r)
-			if kept := head.r.waiter.passedAt; kept != nil && heads[sub.bonds].r == nil {
+			heads[sub.constraints] = qs.refreshHead(sh, head.r)
+			if kept := head.r.waiter.passedAt; kept != nil && heads[sub.constraints].r == nil {
 				kept.wasHeldBack = true
 			}
 		}
@@ -303,7 +303,7 @@ func (qs *queues) refreshTenant(sh *tenant) {
 	}
 	ss.reindex(sh)
 	for sub := range sh.subqueues {
-		qs.setCandidate(&sub.candidate, heads[sub.bonds])
+		qs.setCandidate(&sub.candidate, heads[sub.constraints])
 	}
 }
 
