@@ -86,8 +86,8 @@ type sharedWait struct {
 	keylessFingerprint uint64
 	// nestedIn is Acquire.NestedIn of the latest call.
 	nestedIn string
-	// sponsor is Acquire.Sponsor of the latest call.
-	sponsor string
+	// credential is Acquire.Credential of the latest call.
+	credential string
 	// paidInBatch is the number of the last batch of writes that is needed to store the payment. See budgets.charge.
 	paidInBatch int64
 	// limit, rate and longerRates are the fields of Acquire with these names.
@@ -259,7 +259,7 @@ func (qs *queues) resumeStay(r *request, a *Acquire) {
 		r.setCaller(a)
 		r.memory.Resize(a.Footprint())
 	}
-	r.waiter.sponsor = a.Sponsor
+	r.waiter.credential = a.Credential
 	stay := min(a.Stay, r.shortestTTL())
 	if stay == r.waiter.stay || r.waiter.supersedesHolders { // A request that supersedes holders never polls.
 		return

@@ -28,17 +28,17 @@ func (r *request) polls() bool { return r.waiter.stay > 0 }
 // hasCaller reports whether a caller waits for the answer to r, which must not have been granted.
 func (r *request) hasCaller() bool { return r.state != statePlaceKept && !r.waiter.betweenPolls }
 
-// CheckSponsors sets the function that reports whether an Acquire.Sponsor may still take permits of the semaphores.
+// CheckCredentials sets the function that reports whether an Acquire.Credential may still take permits of the semaphores.
 // Between two polls, no server watches the token of a request. So mayStay is asked when the request's turn comes, and a
 // request that nobody could collect leaves the queue. mayStay must not change the State.
-func (s *State) CheckSponsors(mayStay func(sponsor string, semaphores []string) bool) {
+func (s *State) CheckCredentials(mayStay func(credential string, semaphores []string) bool) {
 	s.mayStay = mayStay
 }
 
 // hasLostToken reports whether the waiter r is between two polls, and its token no longer allows the next poll.
 func (s *State) hasLostToken(r *request) bool {
 	w := r.waiter
-	return w.betweenPolls && w.sponsor != "" && s.mayStay != nil && !s.mayStay(w.sponsor, r.askedFor().semaphoreNames())
+	return w.betweenPolls && w.credential != "" && s.mayStay != nil && !s.mayStay(w.credential, r.askedFor().semaphoreNames())
 }
 
 // validateStay is the part of Validate that concerns Stay.

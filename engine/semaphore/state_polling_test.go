@@ -35,7 +35,7 @@ func TestAPollerLeavesIfItsTokenLacksAnyOfItsSemaphores(t *testing.T) {
 	w := newScriptRunner()
 	w.do(t, "put db limit=1", "put gpu limit=1", "put disk limit=1", "h: acquire db",
 		"a: acquire db gpu disk key=a stay=10s by=anna", "b: acquire db disk key=b stay=10s by=anna")
-	w.CheckSponsors(func(_ string, semaphores []string) bool { return !slices.Contains(semaphores, "gpu") })
+	w.CheckCredentials(func(_ string, semaphores []string) bool { return !slices.Contains(semaphores, "gpu") })
 
 	got := w.do(t, "release h")
 

@@ -107,9 +107,9 @@ func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	return current.MayAcquire(wants)
 }
 
-// Sponsor returns what the token of p depends on, for Authority.MayStay. That is the user of the tokens file who owns
+// Credential returns what the token of p depends on, for Authority.MayStay. That is the user of the tokens file who owns
 // or has issued the token, and for a signed token a line with the ID of the secret. It is "" without a token.
-func (p *Principal) Sponsor() string {
+func (p *Principal) Credential() string {
 	switch {
 	case p.secretID != "":
 		return fmt.Sprintf("%s\n%x", p.Issuer, p.secretID)
@@ -119,10 +119,10 @@ func (p *Principal) Sponsor() string {
 	return ""
 }
 
-// MayStay reports whether a request of a sponsor may stay in the queue between two polls. It asks for any entry of the
-// sponsor's user, and not for the token itself, so that a poller keeps its place while its token is replaced.
-func (a *Authority) MayStay(sponsor string, semaphores []string) bool {
-	user, secretID, signed := strings.Cut(sponsor, "\n")
+// MayStay reports whether a request of a credential may stay in the queue between two polls. It asks for any entry of the
+// credential's user, and not for the token itself, so that a poller keeps its place while its token is replaced.
+func (a *Authority) MayStay(credential string, semaphores []string) bool {
+	user, secretID, signed := strings.Cut(credential, "\n")
 	if signed && secretID != fmt.Sprintf("%x", a.secretID()) {
 		return false
 	}

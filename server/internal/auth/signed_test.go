@@ -203,7 +203,7 @@ func TestAGuestIsASignedTokenThatMayNotOperate(t *testing.T) {
 }
 
 // A poller keeps its place while its user could still come back with some token.
-func TestAPollerStaysUntilItsSponsorLosesTheRightToAcquire(t *testing.T) {
+func TestAPollerStaysUntilItsCredentialLosesTheRightToAcquire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
 		wanted := []string{"team/a1"}
@@ -222,7 +222,7 @@ func TestAPollerStaysUntilItsSponsorLosesTheRightToAcquire(t *testing.T) {
 			testenv.NoError(t, a.Tokens.Replace([]byte(test.file)))
 
 			for _, who := range []*auth.Principal{own, signed} {
-				if got := a.MayStay(who.Sponsor(), wanted); got != test.want {
+				if got := a.MayStay(who.Credential(), wanted); got != test.want {
 					t.Errorf("the entry is %s: %s may stay: got %t, want %t", name, who.Name, got, test.want)
 				}
 			}
@@ -231,7 +231,7 @@ func TestAPollerStaysUntilItsSponsorLosesTheRightToAcquire(t *testing.T) {
 		testenv.NoError(t, a.Tokens.Replace([]byte(team)))
 		testenv.NoError(t, a.Engine.RotateSecret(t.Context()))
 
-		if a.MayStay(signed.Sponsor(), wanted) || !a.MayStay(own.Sponsor(), wanted) {
+		if a.MayStay(signed.Credential(), wanted) || !a.MayStay(own.Credential(), wanted) {
 			t.Error("a new secret must end the stay of a signed token, and of no other")
 		}
 	})
