@@ -145,7 +145,7 @@ func (m *model) handleRelease(conn *modelConn) {
 func (m *model) handleCancel(conn *modelConn, kind messageKind) {
 	c := conn.caller
 	if conn.active && c.namesCall && conn.request.acquire != nil {
-		conn.request.Untold()
+		conn.request.Undelivered()
 	} else if conn.active {
 		conn.request.Withdraw()
 	}
@@ -172,17 +172,17 @@ func (conn *modelConn) handleDisconnect(how messageKind) {
 	if c.hasGrace {
 		grace = modelGrace
 	}
-	untold := !conn.granted || (c.transport == overHoldStream && conn.grantedLate && how == closes)
+	undelivered := !conn.granted || (c.transport == overHoldStream && conn.grantedLate && how == closes)
 	switch {
 	case !conn.active:
 	case c.transport == overREST && how == fallsSilent:
 		return // The handler notices nothing, and will write a response that nobody reads.
 	case c.transport == overREST:
 		conn.request.Cancel()
-	case untold && how == closes:
-		conn.request.LeaveUntold(grace)
-	case untold:
-		conn.request.Untold()
+	case undelivered && how == closes:
+		conn.request.LeaveUndelivered(grace)
+	case undelivered:
+		conn.request.Undelivered()
 	case how == closes:
 		conn.request.Leave(grace)
 	default:

@@ -19,7 +19,7 @@ func TestEachMethodOfARequestInEachState(t *testing.T) {
 		{"Cancel", (*Request).Cancel},
 		{"Withdraw", (*Request).Withdraw},
 		{"Leave", func(r *Request) { r.Leave(grace) }},
-		{"Untold", (*Request).Untold},
+		{"Undelivered", (*Request).Undelivered},
 		{"Abandon", (*Request).Abandon},
 	}
 	for state, want := range map[string][5]string{
