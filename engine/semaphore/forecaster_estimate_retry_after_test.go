@@ -11,8 +11,8 @@ import (
 	"github.com/permitd/permitd/engine/internal/holdtime"
 )
 
-// A crowd is a number of callers that try for a permit of db. After a refusal, each sleeps for as long as it is told.
-type crowd struct {
+// A flood is a number of callers that try for a permit of db. After a refusal, each sleeps for as long as it is told.
+type flood struct {
 	name           string
 	limit, callers int
 	// arrival is the time over which the callers first come.
@@ -57,15 +57,15 @@ func withFixedAdvice(style retryStyle) retryStyle {
 	}
 }
 
-// crowdRun simulates a crowd in virtual time.
-type crowdRun struct {
-	crowd
+// floodRun simulates a flood in virtual time.
+type floodRun struct {
+	flood
 	*scriptRunner
 	t      *testing.T
 	style  retryStyle
 	random *rand.Rand
 	// steps is sorted by time.
-	steps []crowdStep
+	steps []floodStep
 	// callerOf has the caller of each request, by the request's ID.
 	callerOf       map[string]int
 	jobs, refusals int
@@ -74,16 +74,16 @@ type crowdRun struct {
 	lastEarlyAdvice time.Duration
 }
 
-type crowdStep struct {
+type floodStep struct {
 	at  time.Duration
 	run func()
 }
 
-// run lets the crowd do its jobs. A crowd that cannot finish is stopped after a minute.
-func (c crowd) run(t *testing.T, style retryStyle) *crowdRun {
+// run lets the flood do its jobs. A flood that cannot finish is stopped after a minute.
+func (c flood) run(t *testing.T, style retryStyle) *floodRun {
 	t.Helper()
-	r := &crowdRun{
-		crowd: c, scriptRunner: newScriptRunner(), t: t, style: style,
+	r := &floodRun{
+		flood: c, scriptRunner: newScriptRunner(), t: t, style: style,
 		random: rand.New(rand.NewPCG(1, 2)), callerOf: map[string]int{},
 	}
 	definition := fmt.Sprintf("put db limit=%d", c.limit)
@@ -113,7 +113,7 @@ func (c crowd) run(t *testing.T, style retryStyle) *crowdRun {
 	return r
 }
 
-func (r *crowdRun) holdTime() time.Duration {
+func (r *floodRun) holdTime() time.Duration {
 	if r.varies {
 		return time.Duration(r.random.ExpFloat64() * float64(r.hold))
 	}
@@ -121,13 +121,13 @@ func (r *crowdRun) holdTime() time.Duration {
 }
 
 // after schedules a step, which the network delays by up to a millisecond more.
-func (r *crowdRun) after(delay time.Duration, run func()) {
+func (r *floodRun) after(delay time.Duration, run func()) {
 	at := r.now + delay + time.Duration(r.random.Int64N(int64(time.Millisecond)))
 	i := sort.Search(len(r.steps), func(i int) bool { return r.steps[i].at > at })
-	r.steps = slices.Insert(r.steps, i, crowdStep{at, run})
+	r.steps = slices.Insert(r.steps, i, floodStep{at, run})
 }
 
-func (r *crowdRun) ask(caller int) {
+func (r *floodRun) ask(caller int) {
 	want := Want{Semaphore: "db", Permits: max(1, r.permits)}
 	a := Acquire{ID: fmt.Sprint(len(r.callerOf)), Wants: []Want{want}, TTL: 10 * time.Minute}
 	if caller < r.waiters {
@@ -139,7 +139,7 @@ func (r *crowdRun) ask(caller int) {
 	r.Acquire(r.now, a)
 }
 
-func (r *crowdRun) handle(e Event) {
+func (r *floodRun) handle(e Event) {
 	caller, hasCaller := r.callerOf[e.ID]
 	switch {
 	case !hasCaller, e.Waiting != nil:
@@ -161,7 +161,7 @@ func (r *crowdRun) handle(e Event) {
 	}
 }
 
-func (r *crowdRun) release(caller int, id string) {
+func (r *floodRun) release(caller int, id string) {
 	if _, err := r.Release(r.now, Ref{ID: id}, 0); err != nil {
 		r.t.Fatal(err)
 	}
@@ -171,23 +171,23 @@ func (r *crowdRun) release(caller int, id string) {
 	}
 }
 
-func TestACrowdThatObeysFinishesSoonAndIsRefusedNoMoreOften(t *testing.T) {
+func TestAFloodThatObeysFinishesSoonAndIsRefusedNoMoreOften(t *testing.T) {
 	t.Parallel()
 	const hold = 50 * time.Millisecond
 	for _, c := range []struct {
-		crowd
+		flood
 		// wantWithin is the time in which callers that follow retry_after_ms must have finished.
 		wantWithin time.Duration
 	}{
-		{crowd{name: "a lone caller", limit: 1, callers: 2, hold: hold}, 150 * time.Millisecond},
-		{crowd{name: "32 jobs", limit: 1, callers: 32, hold: hold}, 3 * time.Second},
-		{crowd{name: "jobs that vary", limit: 1, callers: 32, hold: hold, varies: true}, 8 * time.Second},
-		{crowd{name: "jobs of a second", limit: 1, callers: 32, hold: time.Second}, time.Minute},
-		{crowd{name: "ten permits", limit: 10, callers: 200, hold: hold}, 2 * time.Second},
-		{crowd{name: "jobs of three permits", limit: 30, permits: 3, callers: 200, hold: hold}, 2 * time.Second},
-		{crowd{name: "a tenant at its cap", limit: 100, tenantMax: 1, callers: 32, hold: hold}, 3 * time.Second},
-		{crowd{name: "pollers", limit: 1, callers: 32, hold: hold, stay: time.Minute}, 3 * time.Second},
-		{crowd{name: "steady arrivals", limit: 1, callers: 900, hold: hold, arrival: time.Minute}, 75 * time.Second},
+		{flood{name: "a lone caller", limit: 1, callers: 2, hold: hold}, 150 * time.Millisecond},
+		{flood{name: "32 jobs", limit: 1, callers: 32, hold: hold}, 3 * time.Second},
+		{flood{name: "jobs that vary", limit: 1, callers: 32, hold: hold, varies: true}, 8 * time.Second},
+		{flood{name: "jobs of a second", limit: 1, callers: 32, hold: time.Second}, time.Minute},
+		{flood{name: "ten permits", limit: 10, callers: 200, hold: hold}, 2 * time.Second},
+		{flood{name: "jobs of three permits", limit: 30, permits: 3, callers: 200, hold: hold}, 2 * time.Second},
+		{flood{name: "a tenant at its cap", limit: 100, tenantMax: 1, callers: 32, hold: hold}, 3 * time.Second},
+		{flood{name: "pollers", limit: 1, callers: 32, hold: hold, stay: time.Minute}, 3 * time.Second},
+		{flood{name: "steady arrivals", limit: 1, callers: 900, hold: hold, arrival: time.Minute}, 75 * time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -211,11 +211,11 @@ func TestACrowdThatObeysFinishesSoonAndIsRefusedNoMoreOften(t *testing.T) {
 }
 
 // If the permits are never free, any early retry is one more refusal. The leader needs a moment to learn that. From
-// then on, the crowd must be refused no more often than with a fixed advice.
-func TestACrowdThatCannotWinIsSoonToldToWaitLong(t *testing.T) {
+// then on, the flood must be refused no more often than with a fixed advice.
+func TestAFloodThatCannotWinIsSoonToldToWaitLong(t *testing.T) {
 	t.Parallel()
 	const hold = 50 * time.Millisecond
-	for _, c := range []crowd{
+	for _, c := range []flood{
 		{name: "holders ask again immediately", limit: 10, callers: 100, hold: hold, endless: true},
 		{name: "holders of several permits", limit: 12, permits: 3, callers: 100, hold: hold, endless: true},
 		{name: "holders that vary", limit: 1, callers: 32, hold: hold, endless: true, varies: true},

@@ -176,7 +176,7 @@ func (mg *memoryGuard) admitBalances(a *Acquire, semaphores []*semaphore) *Error
 	return nil
 }
 
-// fitsBalanceReserve reports whether sem may get a further balance, although its user has too many. A crowd under one
+// fitsBalanceReserve reports whether sem may get a further balance, although its user has too many. A flood under one
 // definition must not lock out the others, so those with few balances share half of the reserve. The other half is
 // left to the users who have little.
 func (mg *memoryGuard) fitsBalanceReserve(sem *semaphore) bool {
@@ -190,7 +190,7 @@ func (mg *memoryGuard) fitsBalanceReserve(sem *semaphore) bool {
 }
 
 // isNewRate reports whether a names a rate for a name that is unknown, and that may not overflow
-// (memory_guard_crowds.go).
+// (memory_guard_floods.go).
 func (mg *memoryGuard) isNewRate(a *Acquire, sem *semaphore) bool {
 	if a.Rate == nil || sem.wasAdded() {
 		return false

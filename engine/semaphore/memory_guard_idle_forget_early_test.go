@@ -158,11 +158,11 @@ func TestANameIsNotForgottenWhileAnythingWouldBeLost(t *testing.T) {
 	}
 }
 
-// Beside a crowd, a name with a quick rate leaves a second after it has refilled. A lease of three such names expires,
+// Beside a flood, a name with a quick rate leaves a second after it has refilled. A lease of three such names expires,
 // and only its awaited report keeps them.
 func TestAllNamesOfAnExpiredLeaseAreKeptForItsReport(t *testing.T) {
 	w := newWorkload(t)
-	w.visit("api/crowd", 600, naming(threeAnHour))
+	w.visit("api/flood", 600, naming(threeAnHour))
 	request := Acquire{TTL: time.Second, Holder: Holder{Principal: shop}}
 	for i, name := range []string{"api/a", "api/b", "api/c"} {
 		w.consumeAt(name, shop, 0, naming(quickRate))

@@ -27,8 +27,8 @@ const restartEvery = 2 * time.Second
 // threads. With too many clients, it cannot reconnect them between two restarts, and their leases rightly expire.
 const clientsPerPython = 25
 
-// crowd is what all clients know together.
-type crowd struct {
+// flood is what all clients know together.
+type flood struct {
 	*testing.T
 	limit    int
 	file     string // for the judge
@@ -55,7 +55,7 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 		replicas[i].program = current
 	}
 
-	c := &crowd{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
+	c := &flood{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
 	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
 		newest := actors[language].start(t)
@@ -96,7 +96,7 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 }
 
 // try takes a semaphore that nobody else uses, again and again. A permit that is stranded fails the next try.
-func (c *crowd) try(a *actor, name string) {
+func (c *flood) try(a *actor, name string) {
 	begun := sync.OnceFunc(func() { c.triers.Add(1) })
 	for ; !c.over.Load(); time.Sleep(20 * time.Millisecond) {
 		k := a.acquire(name, strings.Fields(name)[0], client.Request{Limit: 1, Wait: client.NoWait})
@@ -114,7 +114,7 @@ func (c *crowd) try(a *actor, name string) {
 }
 
 // work takes a permit again and again. It holds some for a moment, and others until a replica has restarted.
-func (c *crowd) work(a *actor, name string) {
+func (c *flood) work(a *actor, name string) {
 	for !c.over.Load() {
 		k := a.work(name, "load", client.Request{Limit: c.limit}, c.file)
 		lease, ok := k.wait("granted")

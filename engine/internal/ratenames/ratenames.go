@@ -1,13 +1,13 @@
-// Package ratenames keeps a crowd of new names with a rate from harming other names.
+// Package ratenames keeps a flood of new names with a rate from harming other names.
 //
 // A web service names a rate for each visitor, so outsiders decide how many names it has. None can be dropped before
 // it has refilled. So one user's names with a rate get only half of the semaphores and of the memory, which is that
-// user's room. This package decides who gets in when a crowd has filled the room.
+// user's room. This package decides who gets in when a flood has filled the room.
 //
-// Invariant: a crowd of new names harms only new names of its own route. A route is a name up to its last slash.
+// Invariant: a flood of new names harms only new names of its own route. A route is a name up to its last slash.
 // engine/semaphore/RATIONALE.md has the bounds of that invariant.
 //
-// Say the room is 50,000 names, and a crowd fills it at login/.
+// Say the room is 50,000 names, and a flood fills it at login/.
 //
 //   - login/anna was used within the last minute, so it stays, although its bucket is full.
 //   - search/bob is new, and its route is small. It gets in by a reserve of 6,250 names, which routes share as users
@@ -39,7 +39,7 @@ type Room struct {
 	// Routes divides Names by route.
 	Routes Routes
 	// formerVisitors has the names that have left lately after a single use, and formerRegulars has the others. So a
-	// crowd of one-time visitors pushes out no regular user.
+	// flood of one-time visitors pushes out no regular user.
 	formerVisitors, formerRegulars recentNames
 	// askedAt has the users who are running out of room, and when each last asked for a new name.
 	askedAt map[string]time.Duration

@@ -46,7 +46,7 @@ func TestTurnsAlternateBetweenTheOldestAndTheNewestHandshake(t *testing.T) {
 	})
 }
 
-// playRounds models 100 rounds of the scheduler while a crowd waits. In each round, every thread serves callers for the
+// playRounds models 100 rounds of the scheduler while a flood waits. In each round, every thread serves callers for the
 // time calls, and its part of the handshakes that have a turn. playRounds returns the number of turns afterwards.
 func playRounds(q *handshakeQueue, calls, work time.Duration) int {
 	for range 100 {

@@ -9,7 +9,7 @@ import (
 )
 
 // The header has jitter, so each case gives the range of all its values.
-func TestTheHeaderIsShortForALoneCallerAndSpreadsACrowd(t *testing.T) {
+func TestTheHeaderIsShortForALoneCallerAndSpreadsAFlood(t *testing.T) {
 	t.Parallel()
 	const turn, cautious = 120 * time.Millisecond, 5 * time.Second
 	for _, c := range []struct {
@@ -18,7 +18,7 @@ func TestTheHeaderIsShortForALoneCallerAndSpreadsACrowd(t *testing.T) {
 		wantLeast, wantMost int
 	}{
 		{"a lone caller", semaphore.Refusal{RetryAfter: turn}, 1, 1},
-		{"one of a crowd", semaphore.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious}, 3, 7},
+		{"one of a flood", semaphore.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious}, 3, 7},
 		{"a poller", semaphore.Refusal{RetryAfter: turn, CautiousRetryAfter: cautious, Stay: 10 * time.Second}, 3, 5},
 	} {
 		p := NoPermit(&engine.Refusal{Refusal: c.refusal})

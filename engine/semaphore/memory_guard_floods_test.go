@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// These tests send crowds of new names (memory_guard_crowds.go). All names belong to one user, as those of a web
+// These tests send floods of new names (memory_guard_floods.go). All names belong to one user, as those of a web
 // service do.
 
 var (
@@ -34,26 +34,26 @@ func (w *workload) expectGrants(who string, got, want int) {
 	}
 }
 
-func TestACrowdTakesNoNameOfAnActiveUser(t *testing.T) {
-	for _, crowd := range []string{"api/new", "login/"} {
+func TestAFloodTakesNoNameOfAnActiveUser(t *testing.T) {
+	for _, flood := range []string{"api/new", "login/"} {
 		w := newWorkloadWithRoomFor(t, 200)
 		w.visit("api/", 20, naming(tenASecond))
 		w.run(time.Second)
 
-		w.visit(crowd, 300, naming(threeAnHour))
+		w.visit(flood, 300, naming(threeAnHour))
 
-		w.expectGrants("the active users beside "+crowd, w.visit("api/", 20, naming(tenASecond)), 20)
+		w.expectGrants("the active users beside "+flood, w.visit("api/", 20, naming(tenASecond)), 20)
 	}
 }
 
 // The room is 500 names, and its reserve 62.
-func TestACrowdLeavesRoomForOtherRoutes(t *testing.T) {
-	for _, crowd := range []string{"login/%d", "login/2001:db8:%x::/64", "%d"} {
+func TestAFloodLeavesRoomForOtherRoutes(t *testing.T) {
+	for _, flood := range []string{"login/%d", "login/2001:db8:%x::/64", "%d"} {
 		w := newWorkload(t)
 		for i := range 600 {
-			w.consumeAt(fmt.Sprintf(crowd, i), shop, 0, naming(threeAnHour))
+			w.consumeAt(fmt.Sprintf(flood, i), shop, 0, naming(threeAnHour))
 		}
-		w.expectGrants("the crowd "+crowd, w.state.memory.rateRoom.Names.Used(), 500)
+		w.expectGrants("the flood "+flood, w.state.memory.rateRoom.Names.Used(), 500)
 
 		w.expectGrants("a second route", w.visit("search/", 100, naming(threeAnHour)), 49)
 		w.failover()
@@ -61,7 +61,7 @@ func TestACrowdLeavesRoomForOtherRoutes(t *testing.T) {
 	}
 }
 
-func TestAUserWhoHasPausedGetsInBesideACrowdAtTheSameRoute(t *testing.T) {
+func TestAUserWhoHasPausedGetsInBesideAFloodAtTheSameRoute(t *testing.T) {
 	w := newWorkload(t)
 	w.visit("login/user", 20, naming(threeAnHour))
 	w.run(time.Hour)
@@ -76,7 +76,7 @@ func TestAUserWhoHasPausedGetsInBesideACrowdAtTheSameRoute(t *testing.T) {
 }
 
 // 5,000 visitors are admitted and forgotten during the pause, which is more than the leader remembers.
-func TestACrowdPushesNoRegularUserOutOfTheLeadersMemory(t *testing.T) {
+func TestAFloodPushesNoRegularUserOutOfTheLeadersMemory(t *testing.T) {
 	w := newWorkload(t)
 	for range 2 {
 		w.visit("login/user", 20, naming(tenAMinute))
@@ -90,13 +90,13 @@ func TestACrowdPushesNoRegularUserOutOfTheLeadersMemory(t *testing.T) {
 }
 
 // The template has only a limit, so the rates of its names are additions, which take the same room.
-func TestACrowdThatAddsRatesToATemplateHarmsOnlyItsOwnNewNames(t *testing.T) {
+func TestAFloodThatAddsRatesToATemplateHarmsOnlyItsOwnNewNames(t *testing.T) {
 	w := newWorkload(t)
 	w.define("login/*", Definition{Limit: 2})
 	w.visit("login/user", 20, naming(threeAnHour))
 	w.run(2 * time.Hour)
 
-	w.expectGrants("the crowd", w.visit("login/new", 600, naming(threeAnHour)), 500)
+	w.expectGrants("the flood", w.visit("login/new", 600, naming(threeAnHour)), 500)
 
 	w.expectGrants("the users", w.visit("login/user", 20, naming(threeAnHour)), 20)
 	w.expectGrants("another route", w.visit("search/", 20, naming(threeAnHour)), 20)
@@ -104,7 +104,7 @@ func TestACrowdThatAddsRatesToATemplateHarmsOnlyItsOwnNewNames(t *testing.T) {
 }
 
 // After a short pause, the name of a template is still in memory, but has lost its added rate.
-func TestAUserWhoseAddedRateHasExpiredGetsInBesideACrowd(t *testing.T) {
+func TestAUserWhoseAddedRateHasExpiredGetsInBesideAFlood(t *testing.T) {
 	for _, rate := range []Budget{tenASecond, tenAMinute} {
 		w := newWorkload(t)
 		w.define("login/*", Definition{Limit: 2})
@@ -112,7 +112,7 @@ func TestAUserWhoseAddedRateHasExpiredGetsInBesideACrowd(t *testing.T) {
 		w.run(2 * time.Minute)
 		w.failover()
 
-		w.expectGrants("the crowd", w.visit("login/new", 600, naming(threeAnHour)), 500)
+		w.expectGrants("the flood", w.visit("login/new", 600, naming(threeAnHour)), 500)
 
 		w.expectGrants("the users", w.visit("login/user", 20, naming(rate)), 20)
 		takeAudited(w, w.state, w.records)
@@ -121,7 +121,7 @@ func TestAUserWhoseAddedRateHasExpiredGetsInBesideACrowd(t *testing.T) {
 
 func TestAnOverflowNameKeepsItsBalanceAndItsLease(t *testing.T) {
 	w := newWorkloadWithRoomFor(t, 100)
-	w.visit("api/crowd", 100, naming(threeAnHour))
+	w.visit("api/flood", 100, naming(threeAnHour))
 	costly := func(a *Acquire) { a.Cost = map[string]int64{rateBudget: 30} }
 	aSecond := naming(Budget{Amount: 1, Per: time.Second, Burst: 30})
 	w.expectGrants("the first call", w.visit("api/spent", 1, aSecond, costly), 1)
@@ -136,7 +136,7 @@ func TestAnOverflowNameKeepsItsBalanceAndItsLease(t *testing.T) {
 }
 
 // Four times as many visitors come in a minute as there is room for.
-func TestAQuickRateRefusesNoVisitorOfALongCrowd(t *testing.T) {
+func TestAQuickRateRefusesNoVisitorOfALongFlood(t *testing.T) {
 	w := newWorkload(t)
 	for second := range 120 {
 		w.expectGrants(fmt.Sprint("second ", second), w.visit(fmt.Sprint("api/", second, "-"), 33, naming(tenASecond)), 33)
@@ -148,7 +148,7 @@ func TestAQuickRateRefusesNoVisitorOfALongCrowd(t *testing.T) {
 func TestAListOfRatesIsQuickOnlyIfAllOfThemAre(t *testing.T) {
 	for longer, want := range map[Budget]int{threeAnHour: 0, {Amount: 6000, Per: time.Hour}: 5} {
 		w := newWorkload(t)
-		w.visit("api/crowd", 600, naming(threeAnHour))
+		w.visit("api/flood", 600, naming(threeAnHour))
 
 		got := w.visit("api/", 5, naming(tenASecond), func(a *Acquire) { a.LongerRates = []Budget{longer} })
 
@@ -156,30 +156,30 @@ func TestAListOfRatesIsQuickOnlyIfAllOfThemAre(t *testing.T) {
 	}
 }
 
-// Each case leaves a crowd less memory than its own allowance would allow.
-func TestACrowdThatFillsTheMemoryStopsOnlyNewNames(t *testing.T) {
+// Each case leaves a flood less memory than its own allowance would allow.
+func TestAFloodThatFillsTheMemoryStopsOnlyNewNames(t *testing.T) {
 	const limit = 4 << 20
 	for shortage, cause := range map[string]func(*State){
 		"the process is low on memory": func(s *State) { s.FreezeMemory(shop) },
 		"leases take the rest":         func(s *State) { s.memory.bytes.Charge(shop, limit*7/10) },
 	} {
-		for _, crowd := range []string{"template/", "named/"} {
-			t.Run(shortage+" at "+crowd, func(t *testing.T) {
+		for _, flood := range []string{"template/", "named/"} {
+			t.Run(shortage+" at "+flood, func(t *testing.T) {
 				w := newWorkload(t)
 				w.state = New(100_000)
 				w.state.LimitMemory(limit)
 				w.define("template/*", definitionWithRate(threeAnHour))
 				w.define("db", Definition{Limit: 10})
-				w.visit(crowd+"known", 100, naming(threeAnHour))
+				w.visit(flood+"known", 100, naming(threeAnHour))
 				w.visit("idle/", 50, withLimit)
-				w.visit(crowd+"early", 400, naming(threeAnHour))
+				w.visit(flood+"early", 400, naming(threeAnHour))
 				cause(w.state)
 
-				if got := w.visit(crowd+"late", 4000, naming(threeAnHour)); got == 4000 {
-					t.Fatal("the whole crowd was granted, want the memory to be full")
+				if got := w.visit(flood+"late", 4000, naming(threeAnHour)); got == 4000 {
+					t.Fatal("the whole flood was granted, want the memory to be full")
 				}
 
-				w.expectGrants("known names", w.visit(crowd+"known", 20, naming(threeAnHour)), 20)
+				w.expectGrants("known names", w.visit(flood+"known", 20, naming(threeAnHour)), 20)
 				for range 10 {
 					w.expectKind("a declared semaphore", w.consumeAt("db", shop, 0, asLease), nil)
 				}
@@ -188,7 +188,7 @@ func TestACrowdThatFillsTheMemoryStopsOnlyNewNames(t *testing.T) {
 	}
 }
 
-func TestACrowdUnderATemplateLeavesRoomForOtherTemplatesAndTenants(t *testing.T) {
+func TestAFloodUnderATemplateLeavesRoomForOtherTemplatesAndTenants(t *testing.T) {
 	w := newWorkload(t)
 	w.state.LimitMemory(16 << 20)
 	w.state.memory.balances.Limit = 4 << 20
@@ -197,7 +197,7 @@ func TestACrowdUnderATemplateLeavesRoomForOtherTemplatesAndTenants(t *testing.T)
 	perTenant := map[string]map[string]Budget{"*": {rateBudget: threeAnHour}}
 	w.define("plans", Definition{ShareBy: "tenant", Limits: &Limits{TenantBudgets: perTenant}})
 	w.visit("login/", 12_000)
-	w.expectGrants("the crowd", w.visit("login/late", 10), 0)
+	w.expectGrants("the flood", w.visit("login/late", 10), 0)
 
 	w.expectGrants("another template", w.visit("search/", 100), 100)
 	asAcme := func(a *Acquire) { a.Attributes = map[string]string{"tenant": "acme"} }
@@ -211,15 +211,15 @@ func TestIdleNamesOfTemplatesTakeAnEighthOfASmallServersMemory(t *testing.T) {
 	w.state.LimitMemory(8 * names * semaphoreBytes)
 	w.define("login/*", definitionWithRate(threeAnHour))
 
-	w.expectGrants("the crowd", w.visit("login/", 2*names), 2*names)
+	w.expectGrants("the flood", w.visit("login/", 2*names), 2*names)
 
 	if got := w.state.catalog.semaphores.Len(); got != names {
 		t.Errorf("got %d names in memory, want %d", got, names)
 	}
 }
 
-// crowdModel knows only who has called when. All callers keep to their rates, so each refusal is for lack of room.
-type crowdModel struct {
+// floodModel knows only who has called when. All callers keep to their rates, so each refusal is for lack of room.
+type floodModel struct {
 	*workload
 	random dice
 	// refusedAt is when a visitor was last refused.
@@ -238,7 +238,7 @@ type modelRoute struct {
 }
 
 // call makes a call, and fails if it is refused although it is owed a grant. It reports whether it was granted.
-func (m *crowdModel) call(r modelRoute, who string, isOwed bool) bool {
+func (m *floodModel) call(r modelRoute, who string, isOwed bool) bool {
 	e := m.consumeAt(r.path+who, shop, 0, naming(r.rate), namingLimit(r.limit))
 	if e.Granted == nil && (isOwed || !r.crowded || e.Failed == nil || e.Failed.Kind != ErrTooMany.Kind) {
 		m.Fatalf("at %v, %s of %+v got %+v and the error %v, want a grant", m.now, who, r, e.Refused, e.Failed)
@@ -247,9 +247,9 @@ func (m *crowdModel) call(r modelRoute, who string, isOwed bool) bool {
 }
 
 // startUser has a user call again and again. A user is owed a grant within a minute of the last. After a longer pause,
-// a quick rate is owed a grant unless the crowd has filled the reserve just now. Any other rate is owed a grant if this
+// a quick rate is owed a grant unless the flood has filled the reserve just now. Any other rate is owed a grant if this
 // leader has seen the user twice, or once and not too many visitors ago.
-func (m *crowdModel) startUser(r modelRoute, who string, longestPause time.Duration) {
+func (m *floodModel) startUser(r modelRoute, who string, longestPause time.Duration) {
 	const visitorsMax = 400 // The leader remembers 1,200 names, but also adds the 700 that were in the room already.
 	var grantedAt, regularAt time.Duration
 	var admittedBefore int
@@ -276,7 +276,7 @@ func (m *crowdModel) startUser(r modelRoute, who string, longestPause time.Durat
 }
 
 // startVisitors sends one-time visitors to a route, in groups of the given size.
-func (m *crowdModel) startVisitors(r modelRoute, size int, longestPause time.Duration) {
+func (m *floodModel) startVisitors(r modelRoute, size int, longestPause time.Duration) {
 	m.after(time.Duration(m.random.Int64N(int64(longestPause))), func() {
 		for range size {
 			m.visitors++
@@ -289,10 +289,10 @@ func (m *crowdModel) startVisitors(r modelRoute, size int, longestPause time.Dur
 	})
 }
 
-// The room is 600 names, or about as many by memory. One of three routes gets a crowd.
-func TestCrowdsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
+// The room is 600 names, or about as many by memory. One of three routes gets a flood.
+func TestFloodsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
 	eachSeed(t, 2*fewSeeds(), func(t *testing.T, random dice) {
-		m := &crowdModel{workload: newWorkload(t), random: random}
+		m := &floodModel{workload: newWorkload(t), random: random}
 		room, memory := 1200, 0
 		if random.oneIn(2) {
 			room, memory = 100_000, 1200*1600
@@ -325,7 +325,7 @@ func TestCrowdsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
 			}
 		}
 		if m.refused == 0 {
-			t.Errorf("none of %d visitors was refused, want the crowd to fill the room", m.visitors)
+			t.Errorf("none of %d visitors was refused, want the flood to fill the room", m.visitors)
 		}
 	})
 }
