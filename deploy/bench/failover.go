@@ -15,16 +15,16 @@ import (
 // policyFailover tells how long an acquire takes at worst when the next leader has to compile a policy first.
 func (b *bench) policyFailover() {
 	addrs := b.startNodes()
-	replicas := [2]*process{b.startServer(addrs...), b.startServer(addrs...)}
-	b.bindGoPolicy(b.client(replicas[0].url), "bench0")
-	b.checkTime(3.5, b.failovers(replicas, syscall.SIGKILL).quantile(1).Seconds(), "s")
+	servers := [2]*process{b.startServer(addrs...), b.startServer(addrs...)}
+	b.bindGoPolicy(b.client(servers[0].url), "bench0")
+	b.checkTime(3.5, b.failovers(servers, syscall.SIGKILL).quantile(1).Seconds(), "s")
 }
 
 // failovers sends signal to the current leader three times, and restarts that replica each time. For each failover, it
 // returns the longest time that a pair of acquire and release took through the other replica.
-func (b *bench) failovers(replicas [2]*process, signal syscall.Signal) (pauses timings) {
+func (b *bench) failovers(servers [2]*process, signal syscall.Signal) (pauses timings) {
 	for range 3 {
-		leader, other := replicas[0], replicas[1]
+		leader, other := servers[0], servers[1]
 		if !b.leads(leader) {
 			leader, other = other, leader
 		}

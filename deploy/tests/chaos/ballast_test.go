@@ -24,7 +24,7 @@ func (w *world) addBallast() {
 			defer func() { <-slots }()
 			// They never expire. With a long TTL, a cold start would pause all grants for that long.
 			request := client.Request{Limit: *ballast, TTL: client.Forever}
-			if _, err := w.replicas[0].client.Grant(w.t.Context(), "ballast", request); err != nil {
+			if _, err := w.servers[0].client.Grant(w.t.Context(), "ballast", request); err != nil {
 				w.t.Error(err)
 			}
 		})
@@ -39,7 +39,7 @@ func (w *world) expectBallastKept() {
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 	defer cancel()
-	if s, err := w.replicas[0].client.Semaphore(ctx, "ballast"); err != nil || s.Status.InUse != *ballast {
+	if s, err := w.servers[0].client.Semaphore(ctx, "ballast"); err != nil || s.Status.InUse != *ballast {
 		w.t.Errorf("%d of %d idle leases are left: %v", s.Status.InUse, *ballast, err)
 	}
 }

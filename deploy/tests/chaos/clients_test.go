@@ -96,7 +96,7 @@ func (w *world) randomClient(rng *rand.Rand) *client.Client {
 	if rng.IntN(2) == 0 {
 		return w.roaming
 	}
-	return w.replicas[rng.IntN(len(w.replicas))].remote
+	return w.servers[rng.IntN(len(w.servers))].remote
 }
 
 // granted notes the answer of a server.
@@ -111,7 +111,7 @@ func (l *lease) granted(now time.Duration, g client.Grant) {
 func (w *world) overChannel(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {
 	from := w.randomClient(rng)
 	if request.ReleaseOnDisconnect { // This option is safe only if no faulty link ends the connection.
-		from = w.replicas[rng.IntN(len(w.replicas))].client
+		from = w.servers[rng.IntN(len(w.servers))].client
 	}
 	held, err := from.Acquire(w.t.Context(), l.semaphore, request)
 	if err != nil {

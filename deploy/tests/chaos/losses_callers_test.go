@@ -79,7 +79,7 @@ func (c *callers) retry(what string, call func(context.Context) error) {
 }
 
 // awaitServing waits until a leader answers through each of the servers, which it does during a pause too.
-func (c *callers) awaitServing(servers ...*replica) {
+func (c *callers) awaitServing(servers ...*server) {
 	for _, r := range servers {
 		c.retry(r.name+" reaches a leader", func(ctx context.Context) error {
 			_, err := r.client.Grant(ctx, "unknown", client.Request{Wait: client.NoWait})
@@ -93,7 +93,7 @@ func (c *callers) awaitServing(servers ...*replica) {
 
 func (c *callers) define(name string, definition client.Definition) {
 	c.retry(name+" is defined", func(ctx context.Context) error {
-		_, err := c.replicas[0].client.Put(ctx, name, definition, 0)
+		_, err := c.servers[0].client.Put(ctx, name, definition, 0)
 		return err
 	})
 }
@@ -104,11 +104,11 @@ func (c *callers) writeOlderData() (keyed client.Grant) {
 	c.define("api", monthlyQuota())
 	// A first election that a slow machine interrupts can count as a loss, after which a new quota starts empty.
 	c.retry("the quota is full", func(ctx context.Context) error {
-		_, err := c.replicas[0].client.Refill(ctx, "api", client.Refill{})
+		_, err := c.servers[0].client.Refill(ctx, "api", client.Refill{})
 		return err
 	})
 	c.retry("the key has a lease", func(ctx context.Context) (err error) {
-		keyed, err = c.replicas[0].client.Grant(ctx, "db", keyedRequest)
+		keyed, err = c.servers[0].client.Grant(ctx, "db", keyedRequest)
 		return err
 	})
 	return keyed
@@ -116,7 +116,7 @@ func (c *callers) writeOlderData() (keyed client.Grant) {
 
 // writeNewerData makes the changes that a snapshot lacks.
 func (c *callers) writeNewerData(keyed client.Grant) {
-	server := c.replicas[0].client
+	server := c.servers[0].client
 	// If the release fails, the lease expires, which serves as well.
 	_, _ = server.Release(c.ctx, keyed.Secret, 0)
 	c.define("db", client.Definition{Limit: loweredLimit})
@@ -133,7 +133,7 @@ func (c *callers) grantOverREST() (l lease, secret string) {
 	l = lease{semaphore: "db", holder: restHolder, asked: c.now()}
 	var grant client.Grant
 	c.retry("the holder over REST has a lease", func(ctx context.Context) (err error) {
-		grant, err = c.replicas[0].remote.Grant(ctx, "db", client.Request{Key: "holder", TTL: *holderTTL})
+		grant, err = c.servers[0].remote.Grant(ctx, "db", client.Request{Key: "holder", TTL: *holderTTL})
 		return err
 	})
 	l.granted(c.now(), grant)
@@ -144,7 +144,7 @@ func (c *callers) grantOverREST() (l lease, secret string) {
 // holdOverREST renews a lease once, and starts a holder that works until the validity has passed.
 func (c *callers) holdOverREST(l lease, secret string) {
 	sent := c.now()
-	if renewed, err := c.replicas[0].remote.Renew(c.ctx, secret, 0); err == nil {
+	if renewed, err := c.servers[0].remote.Renew(c.ctx, secret, 0); err == nil {
 		l.until = sent + validity(renewed)
 	}
 	c.history.add(l)
@@ -160,7 +160,7 @@ func (c *callers) holdOverREST(l lease, secret string) {
 // holdOverChannel starts a holder that works for as long as the Go client trusts its lease.
 func (c *callers) holdOverChannel() {
 	l := lease{semaphore: "db", holder: channelHolder, asked: c.now()}
-	held, err := c.replicas[0].remote.Acquire(c.ctx, "db", client.Request{TTL: *holderTTL, Timeout: testenv.Patience})
+	held, err := c.servers[0].remote.Acquire(c.ctx, "db", client.Request{TTL: *holderTTL, Timeout: testenv.Patience})
 	if err != nil {
 		c.t.Fatalf("the holder on the Go client: got %v, want a lease", err)
 	}
@@ -179,8 +179,8 @@ func (c *callers) holdOverChannel() {
 }
 
 // startContender starts a caller that asks one server for a permit again and again, and repeats the key in between.
-func (c *callers) startContender(r *replica) {
-	number := slices.Index(c.replicas, r)
+func (c *callers) startContender(r *server) {
+	number := slices.Index(c.servers, r)
 	began := c.now()
 	c.contenders.Go(func() {
 		for c.ctx.Err() == nil {
@@ -195,7 +195,7 @@ func (c *callers) startContender(r *replica) {
 
 // repeatKey repeats the request whose lease was released after the snapshot. Older data brings that lease back, but
 // a holder has its permit. Only the first grant is recorded, since all contenders would rightly get the same lease.
-func (c *callers) repeatKey(r *replica, l lease) {
+func (c *callers) repeatKey(r *server, l lease) {
 	if c.keyGranted.Load() || c.excepted.Load() {
 		return
 	}
@@ -211,7 +211,7 @@ func (c *callers) repeatKey(r *replica, l lease) {
 }
 
 // contend asks a server for a permit once, and gives it back. If db was lost, the request creates it.
-func (c *callers) contend(r *replica, number int) error {
+func (c *callers) contend(r *server, number int) error {
 	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
 	defer cancel()
 	excepted := c.excepted.Load()
@@ -233,7 +233,7 @@ func (c *callers) contend(r *replica, number int) error {
 }
 
 // useAndRelease records a grant, and does one step of work with it unless l.until has passed.
-func (c *callers) useAndRelease(ctx context.Context, r *replica, l lease, grant client.Grant) {
+func (c *callers) useAndRelease(ctx context.Context, r *server, l lease, grant client.Grant) {
 	l.granted(c.now(), grant)
 	c.use(l)
 	l.until = min(l.until, c.now())
@@ -242,7 +242,7 @@ func (c *callers) useAndRelease(ctx context.Context, r *replica, l lease, grant 
 }
 
 // status returns what permitd nodes would print.
-func (c *callers) status(r *replica) (status client.Nodes) {
+func (c *callers) status(r *server) (status client.Nodes) {
 	c.retry(r.name+" lists the nodes", func(ctx context.Context) (err error) {
 		status, err = r.client.Nodes(ctx)
 		return err
@@ -250,16 +250,16 @@ func (c *callers) status(r *replica) (status client.Nodes) {
 	return status
 }
 
-func (c *callers) remainingPause(r *replica) time.Duration {
+func (c *callers) remainingPause(r *server) time.Duration {
 	return time.Duration(c.status(r).RestingMS) * time.Millisecond
 }
 
 // expectGrantsBy checks that the pause is no longer than pauseMax, and that each server grants by the deadline.
 func (c *callers) expectGrantsBy(deadline, pauseMax time.Duration) {
-	if pause := c.remainingPause(c.replicas[0]); pause.Truncate(time.Second) > pauseMax {
+	if pause := c.remainingPause(c.servers[0]); pause.Truncate(time.Second) > pauseMax {
 		c.t.Errorf("grants pause for %v, want at most %v", pause, pauseMax)
 	}
-	for number, r := range c.replicas {
+	for number, r := range c.servers {
 		err := c.contend(r, number)
 		for err != nil && c.now() < deadline {
 			time.Sleep(stepInterval)
@@ -276,7 +276,7 @@ func (c *callers) expectGrantsBy(deadline, pauseMax time.Duration) {
 func (c *callers) currentLimit() int {
 	var db client.Semaphore
 	c.retry("db can be read", func(ctx context.Context) (err error) {
-		db, err = c.replicas[0].client.Semaphore(ctx, "db")
+		db, err = c.servers[0].client.Semaphore(ctx, "db")
 		return err
 	})
 	return db.Definition.Limit
@@ -286,7 +286,7 @@ func (c *callers) currentLimit() int {
 func (c *callers) expectWarning(limit int) {
 	what := fmt.Sprintf("permitd nodes warns of outdated data, since the limit is %d and not %d", limit, loweredLimit)
 	testenv.Await(c.t, what, func() (client.Nodes, bool) {
-		status := c.status(c.replicas[0])
+		status := c.status(c.servers[0])
 		return status, status.Warning != ""
 	})
 }
@@ -309,7 +309,7 @@ func (c *callers) expectQuotaNotRefilled() {
 	c.define("api", monthlyQuota())
 	const cost = monthly/2 + 1
 	c.retry("the quota decides a consume", func(ctx context.Context) error {
-		_, err := c.replicas[0].client.Consume(ctx, "api", client.Request{Cost: map[string]int64{"calls": cost}})
+		_, err := c.servers[0].client.Consume(ctx, "api", client.Request{Cost: map[string]int64{"calls": cost}})
 		if err == nil {
 			c.t.Errorf("spent %d before the loss and %d after it, want %d at most in all", monthly/2, cost, monthly)
 		}

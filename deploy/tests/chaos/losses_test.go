@@ -67,7 +67,7 @@ var losses = []loss{
 type arrival struct {
 	name string
 	// run causes the loss, and returns when a leader is elected and all servers run.
-	run func(c *lossCase, leader, follower *replica)
+	run func(c *lossCase, leader, follower *server)
 	// exception quotes the exception in web/docs/guarantees.md that allows a second grant, if one applies.
 	exception string
 	// mayNotWarn says that the next leader never saw the lost data, so that it cannot warn of outdated definitions.
@@ -120,14 +120,14 @@ type lossCase struct {
 	// staleLeaders has the leader that each node named right after the loss.
 	staleLeaders []string
 	// reconnects has a function for each server that is cut off from the nodes.
-	reconnects map[*replica]func()
+	reconnects map[*server]func()
 }
 
 // serversMax counts the servers that a case begins with, and the new server.
-const serversMax = replicas + 1
+const serversMax = servers + 1
 
 func runLossCase(t *testing.T, nodeCount int, loss loss, arrival arrival) {
-	c := &lossCase{callers: newCallers(newWorld(t)), loss: loss, reconnects: map[*replica]func(){}}
+	c := &lossCase{callers: newCallers(newWorld(t)), loss: loss, reconnects: map[*server]func(){}}
 	defer c.stop()
 	if loss.snapshot != nil && *holderTTL <= floor { // Older data shows the loss, and the floor outlasts the leases.
 		arrival.exception = ""
@@ -161,7 +161,7 @@ func runLossCase(t *testing.T, nodeCount int, loss loss, arrival arrival) {
 // setUp starts the cluster, and leaves it with two holders that are cut off, and with contenders for their permits.
 func (c *lossCase) setUp(nodeCount int) {
 	c.startNodes(nodeCount, serversMax)
-	c.addReplica().start()
+	c.addServer().start()
 	keyed := c.writeOlderData()
 	if c.loss.snapshot != nil {
 		c.loss.snapshot(c)
@@ -170,33 +170,33 @@ func (c *lossCase) setUp(nodeCount int) {
 
 	// The followers start after the first holder's grant. So once they serve, they have certainly seen its TTL.
 	held, secret := c.grantOverREST()
-	for range replicas - 1 {
-		c.addReplica().start()
+	for range servers - 1 {
+		c.addServer().start()
 	}
-	c.awaitServing(c.replicas...)
+	c.awaitServing(c.servers...)
 	c.holdOverChannel()
 	c.holdOverREST(held, secret)
 
 	// A holder that reaches no server is not told of the loss, and works for as long as its lease is valid.
 	c.blockIf("cut", (*link).cut, func(l *link) bool { return strings.HasPrefix(l.name, fromClients) })
-	for _, r := range c.replicas {
+	for _, r := range c.servers {
 		c.startContender(r)
 	}
 }
 
 // loseAndRecover runs an arrival, and then lets all servers reach the nodes again.
-func (c *lossCase) loseAndRecover(run func(c *lossCase, leader, follower *replica)) {
+func (c *lossCase) loseAndRecover(run func(c *lossCase, leader, follower *server)) {
 	var leader int
 	testenv.Await(c.t, "the first node names a leader", func() (string, bool) {
 		named := storedField(c.nodes[0], "leader")
-		leader = slices.IndexFunc(c.replicas, func(r *replica) bool { return strings.Contains(named, r.advertise) })
+		leader = slices.IndexFunc(c.servers, func(r *server) bool { return strings.Contains(named, r.advertise) })
 		return named, leader >= 0
 	})
-	run(c, c.replicas[leader], c.replicas[(leader+1)%replicas])
+	run(c, c.servers[leader], c.servers[(leader+1)%servers])
 	for _, reconnect := range c.reconnects {
 		reconnect()
 	}
-	c.awaitServing(c.replicas...)
+	c.awaitServing(c.servers...)
 	c.logEvent("all servers are back")
 }
 
@@ -218,19 +218,19 @@ func (c *lossCase) awaitEndOfException(exception string) {
 	c.logEvent("the exception %q has ended", exception)
 }
 
-func (c *lossCase) oldLeaderFirst(leader, _ *replica) {
+func (c *lossCase) oldLeaderFirst(leader, _ *server) {
 	c.loseData(leader)
 	c.awaitElection(leader)
 }
 
-func (c *lossCase) followerOfFrozenLeaderFirst(leader, follower *replica) {
+func (c *lossCase) followerOfFrozenLeaderFirst(leader, follower *server) {
 	leader.signal(syscall.SIGSTOP)
 	c.loseData(follower)
 	c.awaitElection(follower)
 	leader.signal(syscall.SIGCONT)
 }
 
-func (c *lossCase) followerOfDeadLeaderFirst(leader, follower *replica) {
+func (c *lossCase) followerOfDeadLeaderFirst(leader, follower *server) {
 	leader.Kill()
 	c.loseData(follower)
 	c.awaitElection(follower)
@@ -238,7 +238,7 @@ func (c *lossCase) followerOfDeadLeaderFirst(leader, follower *replica) {
 }
 
 // restartedLeaderAfterReport elects a server that knows of the lost leases only from a follower's report.
-func (c *lossCase) restartedLeaderAfterReport(leader, follower *replica) {
+func (c *lossCase) restartedLeaderAfterReport(leader, follower *server) {
 	leader.Kill()
 	c.loseData(follower)
 	for i, node := range c.nodes {
@@ -253,28 +253,28 @@ func (c *lossCase) restartedLeaderAfterReport(leader, follower *replica) {
 	c.awaitElection(leader)
 }
 
-func (c *lossCase) newServerFirst(_, _ *replica) {
+func (c *lossCase) newServerFirst(_, _ *server) {
 	c.loseDataOnce()
-	newServer := c.addReplica()
+	newServer := c.addServer()
 	newServer.start()
 	c.startContender(newServer)
 	c.maybeLoseDataAgain()
 	c.awaitElection(newServer)
 }
 
-func (c *lossCase) allTogether(_, _ *replica) {
-	c.loseData(c.replicas...)
-	c.awaitElection(c.replicas...)
+func (c *lossCase) allTogether(_, _ *server) {
+	c.loseData(c.servers...)
+	c.awaitElection(c.servers...)
 }
 
 // loseData causes the loss of the case, after which only the servers in first reach the nodes.
-func (c *lossCase) loseData(first ...*replica) {
+func (c *lossCase) loseData(first ...*server) {
 	c.loseDataOnce(first...)
 	c.maybeLoseDataAgain()
 }
 
-func (c *lossCase) loseDataOnce(first ...*replica) {
-	for _, r := range c.replicas {
+func (c *lossCase) loseDataOnce(first ...*server) {
+	for _, r := range c.servers {
 		if !slices.Contains(first, r) {
 			c.cutOff(r)
 		}
@@ -307,13 +307,13 @@ func (c *lossCase) hitAllNodes() {
 }
 
 // cutOff keeps a server from reaching the nodes.
-func (c *lossCase) cutOff(r *replica) {
+func (c *lossCase) cutOff(r *server) {
 	leadsToNode := func(l *link) bool { return strings.HasPrefix(l.name, r.name+"-node") }
 	_, c.reconnects[r] = c.blockIf("cut", (*link).cut, leadsToNode)
 }
 
 // awaitElection waits until a leader has filled all nodes again, and answers through these servers.
-func (c *lossCase) awaitElection(servers ...*replica) {
+func (c *lossCase) awaitElection(servers ...*server) {
 	for i := range c.nodes {
 		c.await("each node has a new leader", func() bool { return c.hasNewLeader(i) })
 	}

@@ -65,11 +65,11 @@ func (w *world) startOnManagedRedis(count int) *managed {
 			m.links[route{name, s}] = w.newLink(name+"-"+s.Addr, s.Addr)
 		}
 		m.lead(name, m.primary)
-		w.replicas = append(w.replicas, w.newReplica(i, "redis://"+address+"?login_file="+m.loginFile(name)))
+		w.servers = append(w.servers, w.newServer(i, "redis://"+address+"?login_file="+m.loginFile(name)))
 	}
 	m.changePassword()
 	m.replicate()
-	w.startReplicas()
+	w.startServers()
 	return m
 }
 
@@ -85,7 +85,7 @@ func (m *managed) lead(name string, to *redistest.Server) {
 // changePassword does what a sidecar does. It rewrites the files in place, and then the old password ends.
 func (m *managed) changePassword() {
 	m.password = passwordPrefix + rand.Text()
-	for _, r := range m.w.replicas {
+	for _, r := range m.w.servers {
 		m.primary.Do("ACL", "SETUSER", r.name, ">"+m.password)
 		if err := os.WriteFile(m.loginFile(r.name), []byte(r.name+"\n"+m.password+"\n"), 0o600); err != nil {
 			m.w.t.Error(err)
@@ -96,7 +96,7 @@ func (m *managed) changePassword() {
 }
 
 func (m *managed) createUsers(s *redistest.Server) {
-	for _, r := range m.w.replicas {
+	for _, r := range m.w.servers {
 		s.Do("ACL", "SETUSER", r.name, "reset", "on", ">"+m.password, "~*", "+@all")
 	}
 }
@@ -114,9 +114,9 @@ func (m *managed) detach() { m.standby.Do("REPLICAOF", "NO", "ONE") }
 func (m *managed) promote(lag time.Duration, first int) {
 	m.detach()
 	m.primary, m.standby = m.standby, m.primary
-	m.lead(m.w.replicas[first].name, m.primary)
+	m.lead(m.w.servers[first].name, m.primary)
 	time.Sleep(lag)
-	for _, r := range m.w.replicas {
+	for _, r := range m.w.servers {
 		m.lead(r.name, m.primary)
 	}
 }
@@ -144,7 +144,7 @@ func (m *managed) awaitGrants() {
 		return promised, strings.Contains(promised, run)
 	})
 	// The TTL makes a pause last for longer than recoveryTimeout.
-	for _, r := range m.w.replicas {
+	for _, r := range m.w.servers {
 		ctx, cancel := context.WithTimeout(m.w.t.Context(), recoveryTimeout)
 		lease, err := r.client.Acquire(ctx, "probe", client.Request{Limit: 1, TTL: time.Hour})
 		cancel()
@@ -181,7 +181,7 @@ func (m *managed) faults(dnsLag time.Duration) []fault {
 		},
 		func(w *world, rng *mathrand.Rand) (string, func()) {
 			m.primary.Kill()
-			first := rng.IntN(len(w.replicas))
+			first := rng.IntN(len(w.servers))
 			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down",
 				first, dnsLag)
 			return what, failOver(dnsLag, first)
@@ -199,7 +199,7 @@ func (m *managed) faults(dnsLag time.Duration) []fault {
 		},
 		func(w *world, _ *mathrand.Rand) (string, func()) {
 			m.changePassword()
-			for _, r := range w.replicas {
+			for _, r := range w.servers {
 				m.primary.Do("CLIENT", "KILL", "USER", r.name)
 			}
 			return "the password has changed. Redis has closed the connections, and is left alone", m.settle

@@ -30,14 +30,14 @@ func TestTwoServersOnOneManagedRedisServeThroughFailoversAndNewPasswords(t *test
 		u.expectNothingLost(what)
 	}
 
-	for _, r := range w.replicas {
+	for _, r := range w.servers {
 		r.Stop(syscall.SIGTERM)
 		r.start()
 		m.settle()
 	}
 	u.expectNothingLost("a rolling restart")
 	u.releaseAll()
-	for _, r := range w.replicas {
+	for _, r := range w.servers {
 		log, err := os.ReadFile(r.LogFile)
 		if err != nil || bytes.Contains(log, []byte(passwordPrefix)) {
 			t.Errorf("%s: got the error %v and this log, want no password in it:\n%s", r.name, err, log)
@@ -67,7 +67,7 @@ func lasting(attributes map[string]string) client.Request {
 
 func newUsers(w *world) *users {
 	u := &users{w: w}
-	c := w.replicas[0].client
+	c := w.servers[0].client
 	ctx := w.t.Context()
 	module, err := os.ReadFile("../../../policies/guests/c/gold.wasm")
 	u.must("reading the policy", err)
@@ -102,7 +102,7 @@ func (u *users) must(what string, err error) {
 // takeMore takes a lease of each kind through each server, and spends some of the quota.
 func (u *users) takeMore() {
 	ctx := u.w.t.Context()
-	for _, r := range u.w.replicas {
+	for _, r := range u.w.servers {
 		grant, err := r.client.Grant(ctx, "db", lasting(gold))
 		u.must("a grant over REST", err)
 		u.grants = append(u.grants, grant)
@@ -114,7 +114,7 @@ func (u *users) takeMore() {
 }
 
 // spend spends one call, and checks the balance. Without a key, a call that meets a new leader may be charged twice.
-func (u *users) spend(r *replica, when string) {
+func (u *users) spend(r *server, when string) {
 	request := client.Request{Key: fmt.Sprint(u.spent), Cost: map[string]int64{"calls": 1}, Timeout: testenv.Patience}
 	consumed, err := r.client.Consume(u.w.t.Context(), "api", request)
 	u.must("spending "+when, err)
@@ -133,7 +133,7 @@ func (u *users) expectNothingLost(after string) {
 			t.Fatalf("%s: a holder's context has ended with %v, want it to keep its lease", when, err)
 		}
 	}
-	for _, r := range u.w.replicas {
+	for _, r := range u.w.servers {
 		u.spend(r, when)
 		for _, grant := range u.grants {
 			_, err := r.client.Renew(ctx, grant.Secret, 0)

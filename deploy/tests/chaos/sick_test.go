@@ -101,21 +101,21 @@ func TestASickServerGivesWayAndLosesNoJob(t *testing.T) {
 // sickPair is a cluster of two servers, of which one is going to be sick.
 type sickPair struct {
 	*world
-	sick, healthy *replica
-	programs      map[*replica]string
+	sick, healthy *server
+	programs      map[*server]string
 }
 
 func newSickPair(t *testing.T, startStore func(*world), sickIsOld bool) *sickPair {
 	p := &sickPair{world: newWorld(t)}
 	startStore(p.world)
-	p.addReplica() // The first replica stays unused, because the others reach it without a link.
-	p.sick, p.healthy = p.addReplica(), p.addReplica()
+	p.addServer() // The first replica stays unused, because the others reach it without a link.
+	p.sick, p.healthy = p.addServer(), p.addServer()
 	if p.scheme == sentinelScheme {
 		p.sick.args = append(p.sick.args, "--accept-failover-risk")
 		p.healthy.args = append(p.healthy.args, "--accept-failover-risk")
 	}
 	program := cmp.Or(*serverProgram, current)
-	p.programs = map[*replica]string{p.sick: program, p.healthy: program}
+	p.programs = map[*server]string{p.sick: program, p.healthy: program}
 	if sickIsOld {
 		old, err := released.Last.Program()
 		testenv.NoError(t, err)
@@ -132,10 +132,10 @@ func (w *world) startSentinelNode() {
 	w.scheme = sentinelScheme
 }
 
-func (p *sickPair) start(r *replica) { r.Start(p.programs[r], r.args...) }
+func (p *sickPair) start(r *server) { r.Start(p.programs[r], r.args...) }
 
-func (p *sickPair) startBoth(leader, follower *replica) {
-	for _, r := range []*replica{leader, follower} {
+func (p *sickPair) startBoth(leader, follower *server) {
+	for _, r := range []*server{leader, follower} {
 		p.start(r)
 		r.AwaitReady()
 	}

@@ -18,7 +18,7 @@ import (
 const credits = "credits"
 
 func (w *world) declareCredits() {
-	c := w.replicas[0].client
+	c := w.servers[0].client
 	_, err := c.Put(w.t.Context(), credits, client.Definition{Limit: 1}, 0)
 	testenv.NoError(w.t, err)
 	quota := map[string]any{"tokens": map[string]any{"quota": 1, "per": "month"}}

@@ -42,17 +42,17 @@ type flood struct {
 }
 
 // The replicas begin as the last release, so the first two restarts are a rolling upgrade.
-func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T) {
+func TestNobodyLosesALeaseWhenServersAreUpgradedAndRestartedInTurn(t *testing.T) {
 	testenv.Need(t, node, python)
 	needJava(t)
 	var nodes []string
 	for range 3 {
 		nodes = append(nodes, redistest.Start(t).Addr)
 	}
-	var replicas [2]*permitd
-	for i := range replicas {
-		replicas[i] = startFor(t, lastRelease(t), client.Config{URL: "http://"}, "--redis", strings.Join(nodes, ","))
-		replicas[i].program = current
+	var servers [2]*permitd
+	for i := range servers {
+		servers[i] = startFor(t, lastRelease(t), client.Config{URL: "http://"}, "--redis", strings.Join(nodes, ","))
+		servers[i].program = current
 	}
 
 	c := &flood{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
@@ -65,9 +65,9 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 			}
 			a := newest
 			name := fmt.Sprint(language, " ", i)
-			url := replicas[i%2].url
+			url := servers[i%2].url
 			if i%4 >= 2 {
-				url += "," + replicas[1-i%2].url
+				url += "," + servers[1-i%2].url
 			}
 			a.connect(name, url, "")
 			work.Go(func() { c.work(a, name) })
@@ -75,7 +75,7 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 		// A try gives up after 15 s. It gets a process of its own, because hundreds of clients that redial can stall
 		// one event loop that long.
 		trier := actors[language].start(t)
-		trier.connect(language, replicas[0].url+","+replicas[1].url, "")
+		trier.connect(language, servers[0].url+","+servers[1].url, "")
 		work.Go(func() { c.try(trier, language) })
 	}
 	testenv.AwaitEqual(t, "all languages try", 4, c.triers.Load)
@@ -84,8 +84,8 @@ func TestNobodyLosesALeaseWhenReplicasAreUpgradedAndRestartedInTurn(t *testing.T
 	began := time.Now()
 	for i := 0; i < 4 || time.Since(began) < *length; i++ {
 		next := time.After(restartEvery)
-		replicas[i%2].end(syscall.SIGTERM)
-		replicas[i%2].start()
+		servers[i%2].end(syscall.SIGTERM)
+		servers[i%2].start()
 		c.restarts.Add(1)
 		<-next
 	}

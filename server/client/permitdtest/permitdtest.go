@@ -64,7 +64,7 @@ func New() (_ *Server, stop func() error, err error) {
 	if err != nil {
 		return nil, nil, errors.Join(err, listener.Close())
 	}
-	replica, err := server.New(server.Config{
+	srv, err := server.New(server.Config{
 		Engine:    engine.Config{Nodes: []engine.Node{quorum.NewMemory("memory")}},
 		Policies:  host,
 		LocalOnly: true,
@@ -73,16 +73,16 @@ func New() (_ *Server, stop func() error, err error) {
 		return nil, nil, errors.Join(err, listener.Close(), host.Close())
 	}
 	served := make(chan error, 1)
-	go func() { served <- replica.Serve(listener) }()
+	go func() { served <- srv.Serve(listener) }()
 	stop = func() error {
 		s.Client.Close()
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		return errors.Join(replica.Shutdown(ctx), <-served)
+		return errors.Join(srv.Shutdown(ctx), <-served)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	if err := replica.Ready(ctx); err != nil {
+	if err := srv.Ready(ctx); err != nil {
 		return nil, nil, errors.Join(err, stop())
 	}
 	return s, stop, nil

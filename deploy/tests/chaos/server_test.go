@@ -25,8 +25,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// replica is a permitd process, and those that take its place.
-type replica struct {
+// server is a permitd process, and those that take its place.
+type server struct {
 	*launch.Server
 	w      *world
 	name   string
@@ -41,9 +41,9 @@ type replica struct {
 	client, remote *client.Client
 }
 
-// newReplica makes a replica whose nodes have these URLs.
-func (w *world) newReplica(i int, urls ...string) *replica {
-	r := &replica{Server: launch.NewServer(w.t), w: w, name: fmt.Sprintf("replica%d", i)}
+// newServer makes a replica whose nodes have these URLs.
+func (w *world) newServer(i int, urls ...string) *server {
+	r := &server{Server: launch.NewServer(w.t), w: w, name: fmt.Sprintf("replica%d", i)}
 	r.LogFile = filepath.Join(w.dir, r.name+".log")
 	// A link accepts connections even when its replica is dead. So that some are refused, the first replica has none.
 	r.advertise = r.Addr
@@ -60,7 +60,7 @@ func (w *world) newReplica(i int, urls ...string) *replica {
 }
 
 // start starts the next process. With -mixed, every other process is of the last release.
-func (r *replica) start() {
+func (r *server) start() {
 	program := cmp.Or(*serverProgram, current)
 	r.starts++
 	if *mixed && r.starts%2 == 1 {
@@ -71,6 +71,6 @@ func (r *replica) start() {
 	r.Start(program, r.args...)
 }
 
-func (r *replica) signal(s syscall.Signal) {
+func (r *server) signal(s syscall.Signal) {
 	_ = r.Signal(s) // The process may have ended.
 }
