@@ -23,13 +23,13 @@ type backupHeader struct {
 var ErrNotBackup = errors.New("not a file of `permitd backup`")
 
 // Snapshot copies the state as of the newest batch. That is committed once a batch written after the call is.
-func (leadership *Leadership) Snapshot() Image {
-	leadership.s.mu.Lock()
-	defer leadership.s.mu.Unlock()
-	h := leadership.s.history
+func (l *Leadership) Snapshot() Image {
+	l.s.mu.Lock()
+	defer l.s.mu.Unlock()
+	h := l.s.history
 	state := maps.Clone(h.state)
 	state[keyChecksum] = h.checksum.entry(h.newest()).Value
-	cluster := label{nodes: leadership.s.nodeList, format: leadership.format}.String()
+	cluster := label{nodes: l.s.nodeList, format: l.format}.String()
 	return Image{Record{Cluster: cluster, Intact: true, Last: h.newest()}, state}
 }
 

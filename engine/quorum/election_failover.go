@@ -49,19 +49,19 @@ func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Vote, part []Entry
 
 // SetSolo stores on the nodes whether no other server is connected to this one. After some seconds of that, another
 // server takes over. A leadership that never calls SetSolo is never replaced for this reason.
-func (leadership *Leadership) SetSolo(solo bool) {
-	leadership.s.mu.Lock()
-	defer leadership.s.mu.Unlock()
-	if solo != leadership.solo {
-		leadership.solo = solo
-		leadership.write([]Entry{leadership.leaderEntry()}, nil)
+func (l *Leadership) SetSolo(solo bool) {
+	l.s.mu.Lock()
+	defer l.s.mu.Unlock()
+	if solo != l.solo {
+		l.solo = solo
+		l.write([]Entry{l.leaderEntry()}, nil)
 	}
 }
 
 // leaderEntry returns the entry KeyLeader for this leadership. The caller must hold Server.mu.
-func (leadership *Leadership) leaderEntry() Entry {
-	value := fmt.Sprint(leadership.firstTerm, " ", leadership.s.cfg.ID, " ", leadership.s.secret, " ", leadership.announce)
-	if leadership.solo {
+func (l *Leadership) leaderEntry() Entry {
+	value := fmt.Sprint(l.firstTerm, " ", l.s.cfg.ID, " ", l.s.secret, " ", l.announce)
+	if l.solo {
 		value = soloMark + value
 	}
 	return Entry{KeyLeader, value}

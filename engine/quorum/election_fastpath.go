@@ -62,18 +62,18 @@ func (s *Server) Suspect(leader Leader) {
 
 // Reassure writes fast heartbeats for three seconds, or until the leadership is over, and then returns. Call it when a
 // follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning.
-func (leadership *Leadership) Reassure() {
+func (l *Leadership) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {
-		case <-leadership.done:
+		case <-l.done:
 			return
 		case <-time.After(fastHeartbeatEvery):
 		}
-		leadership.s.mu.Lock()
-		if time.Since(leadership.s.history.writtenAt) >= fastHeartbeatEvery {
-			leadership.write(nil, nil)
+		l.s.mu.Lock()
+		if time.Since(l.s.history.writtenAt) >= fastHeartbeatEvery {
+			l.write(nil, nil)
 		}
-		leadership.s.mu.Unlock()
+		l.s.mu.Unlock()
 	}
 }
 

@@ -41,8 +41,8 @@ func (m *Memory) Inspect(look func(state map[string]string)) {
 }
 
 // Committed returns the number of the newest committed batch.
-func (leadership *Leadership) Committed() int64 {
-	leadership.s.mu.Lock()
-	defer leadership.s.mu.Unlock()
-	return leadership.committed
+func (l *Leadership) Committed() int64 {
+	l.s.mu.Lock()
+	defer l.s.mu.Unlock()
+	return l.committed
 }

@@ -132,8 +132,8 @@ func (s *Server) Retire() *Goodbye {
 //
 // The goodbye counts only after a commit, because an unknown server might lead already, and the follower would have
 // been the one to report it. The commit proves that this leader still had the nodes' votes.
-func (leadership *Leadership) Dismiss(goodbye Goodbye) {
-	s := leadership.s
+func (l *Leadership) Dismiss(goodbye Goodbye) {
+	s := l.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -141,10 +141,10 @@ func (leadership *Leadership) Dismiss(goodbye Goodbye) {
 		return
 	case goodbye.RivalTerm >= s.history.tenure.since: // rule: a follower that saw a rival must still vouch
 		return
-	case goodbye.Newest > leadership.vote.Term: // rule: a follower that saw a newer term must still vouch
+	case goodbye.Newest > l.vote.Term: // rule: a follower that saw a newer term must still vouch
 		return
 	}
-	leadership.write(nil, func() {
+	l.write(nil, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.knownServers[goodbye.ID] = knownServer{notedAt: s.cfg.Now(), retired: true}
@@ -183,7 +183,7 @@ func (s *Server) awaitKnownServers(ctx context.Context, p Vote, plan election.Pl
 
 // SkippedPause reports that the leadership began after the nodes had lost data, and that nothing was lost: this server had
 // the whole state in its memory, and the others vouched for it.
-func (leadership *Leadership) SkippedPause() bool { return leadership.loss.skippedPause }
+func (l *Leadership) SkippedPause() bool { return l.loss.skippedPause }
 
 // MergeRecoveryEvents takes in the recovery events that another server knows of, and returns all that this server knows of
 // now, which are 8 at most. The caller must not change the result.
@@ -208,27 +208,27 @@ func (s *Server) mergeEvents(heard ...election.RecoveryEvent) {
 }
 
 // MergeRecoveryEvents is Server.MergeRecoveryEvents of the server that leads.
-func (leadership *Leadership) MergeRecoveryEvents(heard []RecoveryEvent) []RecoveryEvent {
-	return leadership.s.MergeRecoveryEvents(heard)
+func (l *Leadership) MergeRecoveryEvents(heard []RecoveryEvent) []RecoveryEvent {
+	return l.s.MergeRecoveryEvents(heard)
 }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
 // of the leadership. The next leadership then begins with the pause and with empty budgets, whoever leads. The caller must hold
 // Server.mu.
-func (leadership *Leadership) pauseLate() {
-	s := leadership.s
+func (l *Leadership) pauseLate() {
+	s := l.s
 	s.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +
 		"stop the jobs that `permitd ps` does not list, and import your definitions again")
 	plan := election.PlanLatePause(s.snapshot(), s.recoveryEvents)
-	term := election.LastTerm(leadership.vote.Term, s.recoveryEvents)
+	term := election.LastTerm(l.vote.Term, s.recoveryEvents)
 	pause := election.Paused(term, election.UncoveredTTL(s.recoveryEvents))
-	entries := append(s.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(s.pauseEnd(leadership.Clock(), plan))})
-	leadership.write(entries, func() {
+	entries := append(s.recordLoss(plan), Entry{KeyRecoveryPause, formatMillis(s.pauseEnd(l.Clock(), plan))})
+	l.write(entries, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.mergeEvents(pause)
-		leadership.end("it begins anew with a pause")
+		l.end("it begins anew with a pause")
 		signal(s.wake)
 	})
-	leadership.resigned = true
+	l.resigned = true
 }
