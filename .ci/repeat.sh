@@ -13,7 +13,7 @@ status=0
 # In virtual time, only the order of goroutines differs between runs, and that order depends on the number of threads.
 if [ "${1:-virtual}" = virtual ]; then
 	TESTENV_SIZE=go "${GO:-go}" test -vet=off -timeout 90m -count "$repeats" -cpu 2,4 \
-		./engine ./engine/quorum ./server/client ./server/httptests ./server/internal/proxy ./server/internal/watch \
+		./engine ./engine/quorum ./server/client ./server/httptests ./server/command/internal/proxy ./server/internal/watch \
 		./policies ./server/internal/operator ./engine/testenv || status=1
 fi
 

@@ -1,5 +1,5 @@
 # promtool test rules permitd.rules.test.yml. Each alert has a case in which it fires and one in which it does not.
-# Some run on real metrics: templates and budgets in server/rest_metrics_test.go, the fallback in server/internal/proxy.
+# Some run on real metrics: templates and budgets in server/rest_metrics_test.go, the fallback in server/command/internal/proxy.
 rule_files: [permitd.rules.yml]
 evaluation_interval: 10s
 tests:

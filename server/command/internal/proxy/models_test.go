@@ -170,7 +170,7 @@ func TestTheAlertsAndTheDashboardNameMetricsThatTheProxyHas(t *testing.T) {
 	_, metrics := f.expectStatus(200, "GET", f.admin+"/metrics", "")
 	var names []string
 	for _, file := range []string{"prometheus/permitd.rules.yml", "grafana/permitd.json"} {
-		text := string(must(os.ReadFile("../../../deploy/" + file)))
+		text := string(must(os.ReadFile("../../../../deploy/" + file)))
 		found := regexp.MustCompile(`permitd_proxy_\w+`).FindAllString(text, -1)
 		if len(found) == 0 {
 			t.Errorf("nothing in %s is about the proxy", file)

@@ -76,7 +76,7 @@ tests:
         eval_time: %[3]v
         exp_samples: %[4]s
     input_series:
-%[5]s`, must(filepath.Abs("../../../deploy/prometheus/permitd.rules.yml")), scrapeEvery, scrapeFor, want, series))
+%[5]s`, must(filepath.Abs("../../../../deploy/prometheus/permitd.rules.yml")), scrapeEvery, scrapeFor, want, series))
 			if out, err := testenv.Command("promtool", "test", "rules", file).CombinedOutput(); err != nil {
 				t.Errorf("promtool ended with %v, want success:\n%s\nThe series were:\n%s", err, out, series)
 			}

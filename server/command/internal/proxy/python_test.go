@@ -25,7 +25,7 @@ import (
 // python returns a command that ends with the test. It inherits no variables, which could give an SDK another URL or a
 // real key.
 func python(t *testing.T, args ...string) *exec.Cmd {
-	bin := must(filepath.Abs("../../../deploy/clients/.venv/bin"))
+	bin := must(filepath.Abs("../../../../deploy/clients/.venv/bin"))
 	testenv.Need(t, bin+"/gunicorn", bin+"/uvicorn")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*testenv.Patience) // the SDKs need many seconds of CPU to load
 	t.Cleanup(cancel)
