@@ -43,7 +43,7 @@
 // internal/channel/release_on_disconnect.go decides what becomes of a permit when its connection ends. The remaining
 // packages under internal are small libraries, which the commands and the Go libraries use too, or helpers of tests.
 //
-// A test that needs only a running server goes into the folder tests, and starts its server with internal/servertest.
+// A test that needs only a running server goes into the folder tests, and starts its server with internal/testing/servertest.
 // The tests in this folder also reach into the server, through export_test.go. Those of one part lie beside it.
 //
 // # A REST acquire

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/permitd/permitd/engine/testenv"
-	"github.com/permitd/permitd/server/internal/assert"
-	"github.com/permitd/permitd/server/internal/servertest"
+	"github.com/permitd/permitd/server/internal/testing/assert"
+	"github.com/permitd/permitd/server/internal/testing/servertest"
 )
 
 // unflushable is a connection that buffers a response, and then fails to send it.
