@@ -123,10 +123,10 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"engine/semaphore", "PassesOverEachHolder",
 	},
 	{
-		"a second joint of files keeps its byte order mark", "server/internal/textfile/textfile.go",
+		"a second joint of files keeps its byte order mark", "server/internal/shared/textfile/textfile.go",
 		`return leadingMarks.ReplaceAllString(text, "$1")`,
 		`if MUTANT { return strings.Replace(strings.TrimLeft(text, "\ufeff"), "\n\ufeff", "\n", 1) }; ` +
-			`return leadingMarks.ReplaceAllString(text, "$1")`, "server/internal/textfile", "",
+			`return leadingMarks.ReplaceAllString(text, "$1")`, "server/internal/shared/textfile", "",
 	},
 }
 
