@@ -1,4 +1,4 @@
-package urlpath
+package httpx
 
 import (
 	"net/url"
@@ -17,7 +17,7 @@ func TestAnEscapedSlashStaysBesideAnyByte(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		KeepEscapes(u)
+		KeepPathEscapes(u)
 
 		got := u.EscapedPath()
 		decoded, _ := url.PathUnescape(got)
