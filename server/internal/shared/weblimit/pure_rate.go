@@ -1,5 +1,4 @@
-// Package purerate recognises semaphores that have only a rate, so that keeping their permits holds nobody back.
-package purerate
+package weblimit
 
 import (
 	"context"
@@ -9,18 +8,20 @@ import (
 	"github.com/permitd/permitd/server/client"
 )
 
+// This file recognises semaphores that have only a rate, so that keeping their permits holds nobody back.
+
 const (
 	// limitMax is semaphore.LimitMax, repeated so that programs which use the middleware do not depend on the engine.
 	limitMax = 1_000_000
 
-	readTimeout = 2 * time.Second
-	// A Cache forgets all its answers after cacheTime, or when it has cacheNamesMax of them.
+	pureRateReadTimeout = 2 * time.Second
+	// A PureRateCache forgets all its answers after cacheTime, or when it has cacheNamesMax of them.
 	cacheTime     = 10 * time.Second
 	cacheNamesMax = 10_000
 )
 
-// Is reports whether a definition has budgets, and limits neither the permits of all callers nor those of a tenant.
-func Is(d client.Definition) bool {
+// IsPureRate reports whether a definition has budgets, and limits neither the permits of all callers nor those of a tenant.
+func IsPureRate(d client.Definition) bool {
 	lists := d.Lists()
 	limitsPermits := d.Limit < limitMax || d.ShareMax > 0 || len(lists.ShareOverrides) > 0
 	return !limitsPermits && len(lists.Budgets)+len(lists.ShareBudgets) > 0
@@ -29,8 +30,8 @@ func Is(d client.Definition) bool {
 // IsLimit reports whether the limit of a request limits anything.
 func IsLimit(limit int) bool { return 0 < limit && limit < limitMax }
 
-// Cache reads definitions from permitd. The zero value is ready, and safe for concurrent use.
-type Cache struct {
+// PureRateCache reads definitions from permitd. The zero value is ready, and safe for concurrent use.
+type PureRateCache struct {
 	mu      sync.Mutex
 	cleared time.Time
 	answers map[string]func() (bool, error)
@@ -38,7 +39,7 @@ type Cache struct {
 
 // Is reports whether the semaphore with this name has only a rate. It waits for permitd for up to 2 s. The answer, or
 // the error of Client.Semaphore, may be 10 s old.
-func (c *Cache) Is(permitd *client.Client, name string) (bool, error) {
+func (c *PureRateCache) Is(permitd *client.Client, name string) (bool, error) {
 	c.mu.Lock()
 	if time.Since(c.cleared) >= cacheTime || len(c.answers) >= cacheNamesMax {
 		c.cleared = time.Now()
@@ -47,10 +48,10 @@ func (c *Cache) Is(permitd *client.Client, name string) (bool, error) {
 	answer := c.answers[name]
 	if answer == nil {
 		answer = sync.OnceValues(func() (bool, error) {
-			ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+			ctx, cancel := context.WithTimeout(context.Background(), pureRateReadTimeout)
 			defer cancel()
 			s, err := permitd.Semaphore(ctx, name)
-			return Is(s.Definition), err
+			return IsPureRate(s.Definition), err
 		})
 		c.answers[name] = answer
 	}

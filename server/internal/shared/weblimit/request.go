@@ -1,5 +1,4 @@
-// Package limiting has what the packages middleware and limiter both need for an HTTP request.
-package limiting
+package weblimit
 
 import (
 	"context"
@@ -10,6 +9,8 @@ import (
 
 	"github.com/permitd/permitd/server/client"
 )
+
+// This file asks permitd about an HTTP request, and cleans up after that request.
 
 const (
 	// UnavailableAfter is the default of Patience.UnavailableAfter.

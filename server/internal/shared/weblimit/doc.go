@@ -1,0 +1,2 @@
+// Package weblimit has what the limiter, the middleware and the proxy share in order to limit an HTTP request.
+package weblimit
