@@ -25,7 +25,7 @@ type backoff struct {
 	exhausted bool
 }
 
-// retry is a callopt.Retry.
+// retry is a clienthooks.Retry.
 func (b *backoff) retry(ctx context.Context, err error, attempt int) bool {
 	b.exhausted = b.exhausted || attempt > backoffRetries
 	if b.exhausted || !isProxyRateLimit(err) {

@@ -1,5 +1,6 @@
-// Package phrase has the parts of the Go client's errors that the commands and the middleware leave out.
-package phrase
+package clienthooks
+
+// This file has the parts of the Go client's errors that the commands and the middleware leave out.
 
 const (
 	// NoAnswer begins the error of a request that no server has answered.

@@ -1,11 +1,11 @@
-// Package callopt lets the commands pass options to the Go client's calls without adding them to its public API.
-// The options travel in the context.
-package callopt
+package clienthooks
 
 import (
 	"context"
 	"errors"
 )
+
+// This file has the options of a single call, which travel in its context.
 
 // ErrUnused is the cause with which to cancel the context of Acquire if no work will begin, although Acquire may
 // already have returned a lease. The release of that lease then also undoes its grant.
