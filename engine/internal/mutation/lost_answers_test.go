@@ -19,7 +19,7 @@ var lostAnswerBugs = []struct{ name, file, right, wrong string }{
 	{"a proxy's error lacks the field", "rest.go", "p.MayBeApplied = true", "p.MayBeApplied = !MUTANT"},
 	{
 		"a proxy's error lacks the sentence", "rest.go",
-		`p.Detail += "; " + resend.Warning`, `if !MUTANT { p.Detail += "; " + resend.Warning }`,
+		`p.Detail += "; " + httpx.ResendWarning`, `if !MUTANT { p.Detail += "; " + httpx.ResendWarning }`,
 	},
 	{
 		"a broken connection does not warn", "rest.go",
@@ -28,9 +28,9 @@ var lostAnswerBugs = []struct{ name, file, right, wrong string }{
 	{"a failed dial warns", "rest.go", "case !connected.Load():", "case !MUTANT && !connected.Load():"},
 	{
 		"a validation warns", "rest.go",
-		"case callopt.OnlyValidates(ctx):", "case !MUTANT && callopt.OnlyValidates(ctx):",
+		"case clienthooks.OnlyValidates(ctx):", "case !MUTANT && clienthooks.OnlyValidates(ctx):",
 	},
-	{"a dry run warns", "rest.go", "resend.IsChange(method, path)", "(MUTANT || resend.IsChange(method, path))"},
+	{"a dry run warns", "rest.go", "httpx.IsChange(method, path)", "(MUTANT || httpx.IsChange(method, path))"},
 	{"a change goes on to the next server", "rest.go", "if !idempotent {", "if !MUTANT && !idempotent {"},
 	{
 		"a DELETE counts as safe to repeat", "rest.go",

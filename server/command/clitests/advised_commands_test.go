@@ -178,7 +178,7 @@ func readMessages(t *testing.T, part string) map[string][]string {
 	return messages
 }
 
-// textIn returns the text of a string, a sum of strings, or a call of cmdline.Format. Any other part becomes "%s".
+// textIn returns the text of a string, a sum of strings, or a call of shellword.Command. Any other part becomes "%s".
 func textIn(n ast.Node) string {
 	switch n := n.(type) {
 	case *ast.BasicLit:
@@ -189,7 +189,7 @@ func textIn(n ast.Node) string {
 			return textIn(n.X) + textIn(n.Y)
 		}
 	case *ast.CallExpr:
-		if f, ok := n.Fun.(*ast.SelectorExpr); ok && nameOf(f.X) == "cmdline" && strings.HasPrefix(nameOf(f), "Format") {
+		if f, ok := n.Fun.(*ast.SelectorExpr); ok && nameOf(f.X) == "shellword" && strings.HasPrefix(nameOf(f), "Command") {
 			words := []string{"`permitd"}
 			for _, arg := range n.Args {
 				words = append(words, textIn(arg))
