@@ -47,7 +47,7 @@ type Observation struct {
 	TopShares []NameCount `json:"top_shares,omitempty"`
 }
 
-// NameCount says how often a share or a name was over the limit. Once more than 64 have been, count may be too low.
+// NameCount says how often a tenant or a name was over the limit. Once more than 64 have been, count may be too low.
 type NameCount struct {
 	// The name of the tenant or semaphore.
 	Name string `json:"name"`

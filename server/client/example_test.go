@@ -108,7 +108,7 @@ func ExampleLease_Settle() {
 	// Output: map[tokens:12000] <nil>
 }
 
-// An idle semaphore has no shares.
+// An idle semaphore has no tenants.
 func ExampleStatus_Detail() {
 	c, stop := exampleClient()
 	defer stop()

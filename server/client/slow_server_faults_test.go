@@ -1,7 +1,7 @@
 package client_test
 
 // This file combines faults of the client's own server, of the next server in its list, and of the node. Virtual time
-// has no CPU, so only `make bench` shows what staying with a slow server gains in a flood.
+// has no CPU, so only `make bench` shows what staying with a slow server gains with many clients.
 //
 // The cluster is that of world_test.go, with the servers a, b and c. A frozen server answers nobody, and an isolated
 // one only its clients. A holder's stop grace is the validity that it needs to end its work in time.
@@ -79,7 +79,7 @@ func (o outage) stoppedHolders(w *world, request client.Request) int {
 	return int(stopped.Load())
 }
 
-// In a flood, the handshakes of those who left would overload the servers.
+// With many clients, the handshakes of those that left would overload the servers.
 func TestHoldersStayWithAHealthyFollowerWhileRenewalsAreLate(t *testing.T) {
 	t.Parallel()
 	for _, o := range []outage{

@@ -107,8 +107,8 @@ func (a *Authority) StillAcquires(who *Principal, wants []engine.Want) error {
 	return current.MayAcquire(wants)
 }
 
-// Credential returns what the token of p depends on, for Authority.MayStay. That is the user of the tokens file who owns
-// or has issued the token, and for a signed token a line with the ID of the secret. It is "" without a token.
+// Credential returns what the token of p depends on, for Authority.MayStay. That is the user of the tokens file who
+// owns or has issued the token, and for a signed token a line with the ID of the secret. It is "" without a token.
 func (p *Principal) Credential() string {
 	switch {
 	case p.secretID != "":
@@ -119,8 +119,8 @@ func (p *Principal) Credential() string {
 	return ""
 }
 
-// MayStay reports whether a request of a credential may stay in the queue between two polls. It asks for any entry of the
-// credential's user, and not for the token itself, so that a poller keeps its place while its token is replaced.
+// MayStay reports whether a request with this credential may stay in the queue between two polls. It asks for any entry
+// of the credential's user, and not for the token itself, so that a poller keeps its place while its token is replaced.
 func (a *Authority) MayStay(credential string, semaphores []string) bool {
 	user, secretID, signed := strings.Cut(credential, "\n")
 	if signed && secretID != fmt.Sprintf("%x", a.secretID()) {

@@ -147,7 +147,7 @@ func (d *definition) countsOnPurpose(cost string) bool {
 	return d.hasRate(cost) || ofRequests.MatchString(cost)
 }
 
-// hasRate reports whether the semaphore or a share has a rate of this name.
+// hasRate reports whether the semaphore or a tenant has a rate of this name.
 func (d *definition) hasRate(name string) bool {
 	for other, b := range d.all {
 		if other == name && b.Quota == 0 {

@@ -72,7 +72,7 @@ func (f *finding) holdersText(total int) string {
 	for _, h := range f.Holders {
 		parts = append(parts, fmt.Sprintf(format, h.Holder, durationText(time.Duration(h.AgeMS)*time.Millisecond)))
 	}
-	if total == pageSize { // a share's leases are not counted further
+	if total == pageSize { // A tenant's leases are not counted further.
 		parts = append(parts, "many more")
 	} else if total > len(parts) {
 		parts = append(parts, fmt.Sprint(total-len(parts), " more"))
