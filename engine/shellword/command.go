@@ -5,10 +5,7 @@ import (
 	"strings"
 )
 
-// This file writes the permitd commands that advice, warnings and errors suggest, quoted so that people can paste
-// them into a shell.
-
-// Command writes a command line that can be pasted into a shell, whatever the arguments are.
+// Command returns a command line of permitd that can be pasted into a shell, whatever the arguments are.
 func Command(verb string, args ...string) string {
 	words := []string{"permitd", verb}
 	if slices.ContainsFunc(args, looksLikeFlag) {

@@ -1,5 +1,5 @@
-// Package shellword quotes the words of the commands that the engine and the server suggest, so that people can paste
-// them into a shell. It serves permitd itself, and may change in any release.
+// Package shellword writes the commands that advice, warnings and errors suggest, quoted so that people can paste them
+// into a shell. It serves permitd itself, and may change in any release.
 package shellword
 
 import "strings"

@@ -10,8 +10,8 @@ import (
 // Browsers and curl send /ci%2Fa|b as it is. For net/url that is no valid encoding, because of the bar. So it encodes
 // the decoded path anew, as /ci/a%7Cb, which has one more segment.
 
-// KeepPathEscapes escapes the bytes of u.RawPath that net/url does not accept, so that u.EscapedPath and u.String keep the
-// escapes that it has. It turns /ci%2Fa|b into /ci%2Fa%7Cb.
+// KeepPathEscapes escapes the bytes of u.RawPath that net/url does not accept, so that u.EscapedPath and u.String keep
+// the escapes that it has. It turns /ci%2Fa|b into /ci%2Fa%7Cb.
 func KeepPathEscapes(u *url.URL) {
 	if u.RawPath == "" {
 		return

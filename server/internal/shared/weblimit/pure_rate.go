@@ -15,22 +15,23 @@ const (
 	limitMax = 1_000_000
 
 	pureRateReadTimeout = 2 * time.Second
-	// A PureRateCache forgets all its answers after cacheTime, or when it has cacheNamesMax of them.
-	cacheTime     = 10 * time.Second
-	cacheNamesMax = 10_000
+	// A PureRateCache forgets all its answers after pureRateCacheTime, or when it has pureRateNamesMax of them.
+	pureRateCacheTime = 10 * time.Second
+	pureRateNamesMax  = 10_000
 )
 
-// IsPureRate reports whether a definition has budgets, and limits neither the permits of all callers nor those of a tenant.
+// IsPureRate reports whether a definition has budgets, and limits neither the permits of all callers nor those of a
+// tenant.
 func IsPureRate(d client.Definition) bool {
 	lists := d.Lists()
 	limitsPermits := d.Limit < limitMax || d.ShareMax > 0 || len(lists.ShareOverrides) > 0
 	return !limitsPermits && len(lists.Budgets)+len(lists.ShareBudgets) > 0
 }
 
-// IsLimit reports whether the limit of a request limits anything.
-func IsLimit(limit int) bool { return 0 < limit && limit < limitMax }
+// IsPermitLimit reports whether the limit of a request limits anything.
+func IsPermitLimit(limit int) bool { return 0 < limit && limit < limitMax }
 
-// PureRateCache reads definitions from permitd. The zero value is ready, and safe for concurrent use.
+// PureRateCache remembers which semaphores have only a rate. The zero value is ready, and safe for concurrent use.
 type PureRateCache struct {
 	mu      sync.Mutex
 	cleared time.Time
@@ -41,7 +42,7 @@ type PureRateCache struct {
 // the error of Client.Semaphore, may be 10 s old.
 func (c *PureRateCache) Is(permitd *client.Client, name string) (bool, error) {
 	c.mu.Lock()
-	if time.Since(c.cleared) >= cacheTime || len(c.answers) >= cacheNamesMax {
+	if time.Since(c.cleared) >= pureRateCacheTime || len(c.answers) >= pureRateNamesMax {
 		c.cleared = time.Now()
 		c.answers = map[string]func() (bool, error){}
 	}

@@ -3,40 +3,22 @@ package weblimit
 import (
 	"context"
 	"errors"
-	"net/http"
 	"sync"
 	"time"
 
 	"github.com/permitd/permitd/server/client"
 )
 
-// This file asks permitd about an HTTP request, and cleans up after that request.
+// This file asks permitd about an HTTP request, and gives up if permitd stays silent or unavailable.
 
 const (
-	// UnavailableAfter is the default of Patience.UnavailableAfter.
-	UnavailableAfter = 5 * time.Second
+	// DefaultUnavailableAfter is the default of Patience.UnavailableAfter.
+	DefaultUnavailableAfter = 5 * time.Second
 	// retryEvery is the pause between the attempts of a request that waits only for permitd to come back.
 	retryEvery = 100 * time.Millisecond
 	// silenceSteps is the number of steps in which a silence is counted.
 	silenceSteps = 8
 )
-
-// Enforced returns the budgets of an answer that callers may see. It leaves out those on trial, since callers that saw
-// them would slow down for a limit that is not enforced.
-func Enforced(all map[string]client.Balance, trial *client.Trial) map[string]client.Balance {
-	if trial != nil {
-		return trial.Enforced
-	}
-	return all
-}
-
-// RemoveUploads removes the temporary files of a form that a handler has parsed in a copy of the request original.
-// net/http knows only those of its own request.
-func RemoveUploads(copied, original *http.Request) {
-	if form := copied.MultipartForm; form != nil && form != original.MultipartForm {
-		_ = form.RemoveAll() // net/http ignores that error too.
-	}
-}
 
 // Patience says how long a request tries to reach permitd.
 type Patience struct {

@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// This file finds the address of a client behind trusted proxies. The server, the proxy and the middleware all
-// use it, so that one list of proxies means the same to each.
+// This file finds the address of a client behind trusted proxies. The server, the proxy and the middleware all use it,
+// so that one list of proxies means the same to each.
 
-// ParseTrustedProxies reads IP addresses and CIDR ranges, and ignores spaces around them. The error quotes the first text
-// that is neither.
+// ParseTrustedProxies reads IP addresses and CIDR ranges, and ignores spaces around them. The error quotes the first
+// text that is neither.
 func ParseTrustedProxies(texts []string) (proxies []netip.Prefix, err error) {
 	for _, text := range texts {
 		text = strings.TrimSpace(text)
