@@ -32,8 +32,8 @@ func (c adjustableConn) Record(ctx context.Context) (quorum.Record, error) {
 	return c.node.adjust(c.Conn.Record(ctx))
 }
 
-func (c adjustableConn) RequestVote(ctx context.Context, p quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
-	return c.node.adjust(c.Conn.RequestVote(ctx, p, cluster))
+func (c adjustableConn) RequestVote(ctx context.Context, v quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
+	return c.node.adjust(c.Conn.RequestVote(ctx, v, cluster))
 }
 
 func (n *adjustableNode) adjust(r quorum.Record, err error) (quorum.Record, error) {

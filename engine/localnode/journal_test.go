@@ -28,9 +28,9 @@ func (n *journaled) Connect(ctx context.Context) (quorum.Conn, error) {
 
 type journaledConn struct{ quorum.Conn }
 
-func (c journaledConn) RequestVote(ctx context.Context, p quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
+func (c journaledConn) RequestVote(ctx context.Context, v quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
 	cluster.Name, cluster.Formerly = cluster.Name+format3, cluster.Formerly+format3
-	record, err := c.Conn.RequestVote(ctx, p, cluster)
+	record, err := c.Conn.RequestVote(ctx, v, cluster)
 	record.Cluster = strings.TrimSuffix(record.Cluster, format3)
 	return record, err
 }
@@ -54,10 +54,10 @@ func TestNodesWithAJournalAreNodes(t *testing.T) {
 }
 
 // writeBatches writes the batches with the numbers in [from+1, to]. About 200 of them fill the journal.
-func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Vote, from, to int) {
+func writeBatches(t *testing.T, conn quorum.Conn, v quorum.Vote, from, to int) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	err := writeUntilError(ctx, conn, p, from, func(i int) {
+	err := writeUntilError(ctx, conn, v, from, func(i int) {
 		if i == to {
 			stop()
 		}
@@ -70,11 +70,11 @@ func writeBatches(t *testing.T, conn quorum.Conn, p quorum.Vote, from, to int) {
 // wantRecovered opens the store in dir as the next leader would, and checks that it has the given number of batches.
 func wantRecovered(t *testing.T, dir string, batches int) {
 	t.Helper()
-	n, p := open(t, dir), quorum.Vote{Term: 2, ServerID: "next"}
+	n, v := open(t, dir), quorum.Vote{Term: 2, ServerID: "next"}
 	conn, _ := n.Connect(t.Context())
-	_, err := conn.RequestVote(t.Context(), p, clusterOfOne)
+	_, err := conn.RequestVote(t.Context(), v, clusterOfOne)
 	testenv.NoError(t, err)
-	wantBatches(t, n, p, batches)
+	wantBatches(t, n, v, batches)
 }
 
 // A power cut may tear a batch that was never acknowledged, and the store must still open. If an acknowledged batch is
@@ -82,12 +82,12 @@ func wantRecovered(t *testing.T, dir string, batches int) {
 // the test combines the headers from before and after batch 251, which writes "key250", with sound and corrupt batches.
 func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := initEmpty(t.Context(), n)
+	conn, v, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
-	writeBatches(t, conn, p, 0, 250) // The journal has wrapped around, so old frames follow the new ones.
+	writeBatches(t, conn, v, 0, 250) // The journal has wrapped around, so old frames follow the new ones.
 	before, err := os.ReadFile(n.Name() + "-journal")
 	testenv.NoError(t, err)
-	writeBatches(t, conn, p, 250, 251)
+	writeBatches(t, conn, v, 250, 251)
 	after, err := os.ReadFile(n.Name() + "-journal")
 	testenv.NoError(t, err)
 	withJournal := func(journal []byte) string {
@@ -122,11 +122,11 @@ func TestATornJournalIsToldFromADamagedOne(t *testing.T) {
 // The journal's file fails after 5 batches. The next 5 must go into the database instead.
 func TestAJournalThatFailsLosesNothing(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := initEmpty(t.Context(), n)
+	conn, v, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
-	writeBatches(t, conn, p, 0, 5)
+	writeBatches(t, conn, v, 0, 5)
 	testenv.NoError(t, n.JournalFile().Close())
-	writeBatches(t, conn, p, 5, 10)
+	writeBatches(t, conn, v, 5, 10)
 	wantRecovered(t, crash(t, n), 10)
 }
 
@@ -134,11 +134,11 @@ func TestAJournalThatFailsLosesNothing(t *testing.T) {
 // journal of another copy lacks batches, so it must be refused.
 func TestAJournalOfAnotherTimeIsNoticed(t *testing.T) {
 	n := open(t, t.TempDir())
-	conn, p, err := initEmpty(t.Context(), n)
+	conn, v, err := initEmpty(t.Context(), n)
 	testenv.NoError(t, err)
 	var copies []string
 	for _, batches := range [][2]int{{0, 5}, {5, 250}, {250, 500}} {
-		writeBatches(t, conn, p, batches[0], batches[1])
+		writeBatches(t, conn, v, batches[0], batches[1])
 		copies = append(copies, localnode.Path(crash(t, n)))
 	}
 	for i, file := range copies {

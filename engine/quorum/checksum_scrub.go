@@ -24,13 +24,13 @@ func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
 		s.mu.Unlock()
 		return nil
 	}
-	p := s.leadership.vote
+	v := s.leadership.vote
 	nc.integrity.scrubbing = true
 	nc.integrity.scrubAt = time.Now().Add(scrubAfter)
 	s.mu.Unlock()
 
 	const intactAtVote = true // canScrub has checked that.
-	state, err := readState(ctx, conn, p, intactAtVote, func(read func() error) error {
+	state, err := readState(ctx, conn, v, intactAtVote, func(read func() error) error {
 		s.mu.Lock()
 		mayContinue := nc.canScrub()
 		s.mu.Unlock()

@@ -30,18 +30,18 @@ const (
 // and leaves the state alone.
 func (nc *nodeConn) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	nc.s.mu.Lock()
-	p := nc.s.busyVote
-	due := p.Term != 0 && nc.ballot.term == p.Term && time.Since(nc.putAt) >= heartbeatEvery
+	v := nc.s.busyVote
+	due := v.Term != 0 && nc.ballot.term == v.Term && time.Since(nc.putAt) >= heartbeatEvery
 	nc.s.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
-		return nc.putPart(ctx, conn, p, nil)
+		return nc.putPart(ctx, conn, v, nil)
 	}
 	return nil
 }
 
 // putPart writes the next part of a reload.
-func (nc *nodeConn) putPart(ctx context.Context, conn Conn, p Vote, part []Entry) error {
-	err := nc.callWithTimeout(func() error { return conn.Put(ctx, p, nc.partsWritten, part) })
+func (nc *nodeConn) putPart(ctx context.Context, conn Conn, v Vote, part []Entry) error {
+	err := nc.callWithTimeout(func() error { return conn.Put(ctx, v, nc.partsWritten, part) })
 	nc.partsWritten++
 	nc.putAt = time.Now()
 	return err

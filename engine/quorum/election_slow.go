@@ -54,11 +54,11 @@ func (s *Server) outbidRetries() {
 	}
 }
 
-// noteFailedRead marks the node as slow if a page or the whole read under the vote p has timed out. The caller must
+// noteFailedRead marks the node as slow if a page or the whole read under the vote v has timed out. The caller must
 // hold Server.mu.
-func (nc *nodeConn) noteFailedRead(p Vote) {
+func (nc *nodeConn) noteFailedRead(v Vote) {
 	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
-	timedOut := nc.ballot.term == p.Term || errors.Is(nc.err, context.DeadlineExceeded)
+	timedOut := nc.ballot.term == v.Term || errors.Is(nc.err, context.DeadlineExceeded)
 	if timedOut && nc.integrity.damage == nil && !nc.isSlow() {
 		nc.s.slowNodes = append(nc.s.slowNodes, nc.status.Name)
 	}

@@ -167,17 +167,17 @@ func (s *Server) noteCommit(vote Vote, longest time.Duration) {
 
 // awaitKnownServers waits for known servers that are slow to find the node, if only their reports are missing. The
 // candidate's heartbeats keep the others from campaigning meanwhile.
-func (s *Server) awaitKnownServers(ctx context.Context, p Vote, plan election.Plan) {
+func (s *Server) awaitKnownServers(ctx context.Context, v Vote, plan election.Plan) {
 	setBusy := func(vote Vote) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.busyVote = vote
 	}
-	setBusy(p)
+	setBusy(v)
 	defer setBusy(Vote{})
 	s.waitUntil(ctx, election.ReconnectWait, func() bool {
-		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.ballot.term == p.Term }) == 0
-		return lostVote || !s.snapshotOfVoters(p, plan).AwaitsKnownServers()
+		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.ballot.term == v.Term }) == 0
+		return lostVote || !s.snapshotOfVoters(v, plan).AwaitsKnownServers()
 	})
 }
 

@@ -56,8 +56,8 @@ func (c sharedConn) Record(ctx context.Context) (quorum.Record, error) {
 	return markShared(record, err)
 }
 
-func (c sharedConn) RequestVote(ctx context.Context, p quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
-	return markShared(c.Conn.RequestVote(ctx, p, cluster))
+func (c sharedConn) RequestVote(ctx context.Context, v quorum.Vote, cluster quorum.Cluster) (quorum.Record, error) {
+	return markShared(c.Conn.RequestVote(ctx, v, cluster))
 }
 
 // markShared makes a node in memory look like a Redis, which other servers may reach at any time.

@@ -107,9 +107,9 @@ type linkConn struct {
 }
 
 // Send implements Sender. If the real code awaits a write that has not arrived yet, it arrives at that moment.
-func (c linkConn) Send(_ context.Context, p Vote, prev, last Last, batch []Entry) (await func() error) {
+func (c linkConn) Send(_ context.Context, v Vote, prev, last Last, batch []Entry) (await func() error) {
 	l := &c.driver.links[c.node]
-	l.sent = append(slices.Clip(l.sent), writeCall{vote: p, prev: prev, last: last, entries: slices.Clone(batch)})
+	l.sent = append(slices.Clip(l.sent), writeCall{vote: v, prev: prev, last: last, entries: slices.Clone(batch)})
 	return func() error {
 		if len(l.answers) == 0 {
 			l.deliver(c.driver.called)

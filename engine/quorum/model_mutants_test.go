@@ -41,8 +41,8 @@ var neededRules = map[string]string{
 var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
-	Old:  "nc.enqueue(nc.confirmVote(p, plan.Cold))",
-	New:  "if MUTANT { nc.ballot.confirmedTerm = p.Term } else { nc.enqueue(nc.confirmVote(p, plan.Cold)) }",
+	Old:  "nc.enqueue(nc.confirmVote(v, plan.Cold))",
+	New:  "if MUTANT { nc.ballot.confirmedTerm = v.Term } else { nc.enqueue(nc.confirmVote(v, plan.Cold)) }",
 }
 
 // forgetLongestTTL removes a rule that is a plain statement, and so has no condition to switch off.
