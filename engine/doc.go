@@ -12,7 +12,7 @@
 //	leader.acquire              calls State.Acquire, which returns true if a policy must weigh the request first
 //	leader.evaluatePolicies     then calls Config.Weigh on a worker, so that a slow policy does not block the loop
 //	leader.continueAfterPolicy  calls State.Acquire again in a later round, with the weighed request
-//	quorum.Leadership.Write          sends what a round has changed, such as the grant, to all nodes as one batch
+//	quorum.Leadership.Write     sends what a round has changed, such as the grant, to all nodes as one batch
 //	outbox.deliver              sends the answers once a quorum of the nodes has the batch
 //	                            (those that need no write go out at once)
 //	clients.handleAnswers       finds the Request, which reports an Event to the caller of Ask
@@ -29,7 +29,7 @@
 // releases. follow.go and wire.go connect a follower to the leader, and storage_format.go upgrades an older storage
 // format. The prefix of most other files is their topic:
 //
-//	leader     the leader's loop, and what it does at the start of a leadership
+//	leader     the leader's loop, and what a new leader does first
 //	clients    a server's side of the exchange: resending, renewing, the leader's clock and overload
 //	operator   what operators read and change
 //	history    the lease history

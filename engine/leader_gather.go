@@ -10,8 +10,8 @@ import (
 )
 
 // Most waiters are not stored, so a new leader begins without them and the servers resend them. If it granted at once,
-// the server that reconnects first would win, whoever had waited longest. So a leadership begins with a short gathering, in
-// which semaphores that had waiters grant nothing.
+// the server that reconnects first would win, whoever had waited longest. So a leadership begins with a short
+// gathering, in which semaphores that had waiters grant nothing.
 //
 // Say the last leader had the followers b and c, and b now leads. b reads from followersKey that c is to be expected. c
 // connects, resends its commands, and sends CaughtUp. Then b serves all waiters in their old order. If c does not come

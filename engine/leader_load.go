@@ -13,8 +13,8 @@ import (
 // raiseFences makes a new leader's fences grow even if the store was replaced by an empty or an older one. It raises
 // the stored fence to the nodes' Unix time, counted in 2^21 steps a second, and returns the term for State.Load.
 //
-// After a cold start, which may have lost the last fence, fences also begin no lower than term<<21. Other leaderships get
-// the term 0, because quick elections push terms ahead of the clock.
+// After a cold start, which may have lost the last fence, fences also begin no lower than term<<21. Other leaderships
+// get the term 0, because quick elections push terms ahead of the clock.
 func (l *leader) raiseFences() (term int64) {
 	const fencesPerSecond = 1 << 21
 	now := l.leadership.Time()

@@ -112,8 +112,8 @@ func TestTheNextLeaderDoesNotWeighAWaiterAgain(t *testing.T) {
 	})
 }
 
-// The leadership ends while a policy runs, which then fails for lack of a leader. The loop is busy meanwhile, and afterwards
-// picks at random between its inbox and its end. So the test repeats that.
+// The leadership ends while a policy runs, which then fails for lack of a leader. The loop is busy meanwhile, and
+// afterwards picks at random between its inbox and its end. So the test repeats that.
 func TestAPolicyThatFailsAfterItsLeadershipIsAskedAgainByTheNextLeader(t *testing.T) {
 	for range 16 {
 		synctest.Test(t, func(t *testing.T) {

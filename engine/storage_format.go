@@ -12,7 +12,7 @@ import (
 // A leader writes only the newest storage format, so it must not serve while the nodes are labelled with an older one.
 // A server of that older format could become the next leader, and would misread the records.
 //
-// Say the nodes have format 4, and this server is elected. In that leadership it loads no state and applies no command. It
+// Say the nodes have format 4, and this server is elected. At first it loads no state and applies no command. It
 // gives the other servers serversConnectWithin to connect, and each names the newest format that it knows. If all know
 // format 6, this server relabels the nodes in a second election, and serves. The followers then resend their commands,
 // as after any failover. Otherwise this server fails, and leaves the nodes to the others.
@@ -53,7 +53,8 @@ type relabelling struct {
 	outdatedFollowers chan struct{}   // outdatedFollowers signals that a follower cannot read the newest format.
 }
 
-// relabel ends a leadership in an older storage format. It upgrades the format, unless an outdated server connects first.
+// relabel ends a leadership in an older storage format. It upgrades the format, unless an outdated server
+// connects first.
 func (e *Engine) relabel(leadership *quorum.Leadership) {
 	ctx, end := context.WithCancel(context.Background())
 	defer end()

@@ -8,7 +8,7 @@ import (
 
 // An election reads one node only, so the leader verifies all nodes in the background, one at a time. That is a scrub.
 const (
-	scrubAfter = 5 * time.Second // scrubAfter is the pause at the start of a leadership, and after an interrupted scrub.
+	scrubAfter = 5 * time.Second // scrubAfter is how long a new leader waits, and the pause after an interrupted scrub.
 	scrubEvery = time.Hour       // scrubEvery is the pause after a scrub that found no damage.
 	// scrubStallTimeout is how long there may be no commit before a scrub gives way to writes.
 	scrubStallTimeout = heartbeatEvery + 3*tickEvery

@@ -16,7 +16,7 @@ import (
 
 // These tests are about how soon a leader is replaced. cluster.start starts a server with one wire to each node, on
 // which a test can set a fault. Silence on all wires stands for a crash, whereas Close hands the leadership over. Among
-// the calls on a wire, "promise" asks for a vote, and "put" sends a part of a reload, which is a whole state.
+// the calls on a wire, "put" sends a part of a reload, which is a whole state.
 
 // latency delays each call by a round-trip time, give or take a tenth. A new connection takes two round trips more, and
 // a page of the state takes perPage more.
@@ -98,7 +98,8 @@ func TestALargeStateFailsOverQuicklyOnASlowNetwork(t *testing.T) {
 				leadership := old.awaitLeadership(t)
 				write(t, leadership, fillerEntries(test.entries)...)
 				for i := range test.followers {
-					defer c.start(fmt.Sprint("r", i), withLatency(test.rtt, test.perPage), sendLeadershipsTo(leaderships)).Close()
+					latency := withLatency(test.rtt, test.perPage)
+					defer c.start(fmt.Sprint("r", i), latency, sendLeadershipsTo(leaderships)).Close()
 					time.Sleep(rand.N(250 * ms))
 				}
 				time.Sleep(2 * time.Second)
@@ -250,7 +251,7 @@ func TestASplitVoteIsRepeatedSoon(t *testing.T) {
 			defer r.Close()
 			for n, wire := range r.wires {
 				wire.Set(func(_ context.Context, op string, deliver func() error) error {
-					if op == "promise" {
+					if op == "vote" {
 						time.Sleep(time.Duration(1+(n+i)%3) * time.Millisecond)
 					}
 					return deliver()
@@ -343,7 +344,7 @@ func TestANodeThatRefusedItsVoteDoesNotMakeTheWinnerReadTheStateTwice(t *testing
 		old.cutOffNodeByNode(leadership)
 		killed := time.Now()
 		next.wires[2].Set(func(_ context.Context, op string, deliver func() error) error {
-			if op == "promise" {
+			if op == "vote" {
 				return quorum.ErrRefused
 			}
 			return deliver()

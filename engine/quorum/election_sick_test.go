@@ -141,7 +141,7 @@ func TestAHealthyServerOutbidsTheRetriesOfASickOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 3, leasesOf(1))
 		c.addFollower("healthy").setFault(func(_ context.Context, op string, deliver func() error) error {
-			if op == "promise" {
+			if op == "vote" {
 				time.Sleep(400 * time.Millisecond)
 			}
 			return deliver()

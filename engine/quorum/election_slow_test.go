@@ -197,8 +197,8 @@ func TestALoneServerLeadsSoonAfterAnOutage(t *testing.T) {
 		"all calls fail":        {},
 		"all calls hang":        {hangs: true},
 		"writes fail":           {calls: []string{"write"}},
-		"votes and writes fail": {calls: []string{"promise", "write"}},
-		"votes and writes hang": {calls: []string{"promise", "write"}, hangs: true},
+		"votes and writes fail": {calls: []string{"vote", "write"}},
+		"votes and writes hang": {calls: []string{"vote", "write"}, hangs: true},
 	} {
 		for _, nodes := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s on %d nodes", name, nodes), func(t *testing.T) {
@@ -221,11 +221,11 @@ func TestALoneServerLeadsSoonAfterAnOutage(t *testing.T) {
 func TestALoneServerLeadsSoonAfterAnOutageThatEndsWithLateVotes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSlowCluster(t, 1, leasesOf(1))
-		c.first.setFault(outage{calls: []string{"promise", "write"}, hangs: true}.until(time.Now().Add(time.Hour)))
+		c.first.setFault(outage{calls: []string{"vote", "write"}, hangs: true}.until(time.Now().Add(time.Hour)))
 		time.Sleep(15 * time.Second)
 		voted := make(chan struct{})
 		c.first.setFault(func(ctx context.Context, op string, deliver func() error) error {
-			if err := deliver(); err != nil || op != "promise" {
+			if err := deliver(); err != nil || op != "vote" {
 				return err
 			}
 			c.first.setFault(nil)
@@ -287,7 +287,7 @@ func TestACandidateDoesWithoutANodeThatIsTooSlowToRead(t *testing.T) {
 		next.links[0].kbits.Store(900)
 		for _, n := range []int{1, 2} {
 			next.wires[n].Set(func(_ context.Context, op string, deliver func() error) error {
-				if op == "promise" {
+				if op == "vote" {
 					time.Sleep(500 * time.Millisecond)
 				}
 				return deliver()

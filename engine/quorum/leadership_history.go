@@ -19,7 +19,8 @@ const (
 )
 
 // history is the leader's state with the latest batches that made it, like Raft's log. A node that lags is sent the
-// batches that it lacks from here. The history outlasts the leadership, so that it can replace data that the nodes lose.
+// batches that it lacks from here. The history outlasts the leadership, so that it can replace data that the
+// nodes lose.
 type history struct {
 	state    map[string]string
 	checksum checksum // checksum covers state.

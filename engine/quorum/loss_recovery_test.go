@@ -84,7 +84,7 @@ func TestTheSameStateSurvivesWhicheverServerGivesUpANode(t *testing.T) {
 	}
 }
 
-// All nodes lose a key but stay connected, and the leader's requests for votes ("promise") are held back. Its offer
+// All nodes lose a key but stay connected, and the leader's requests for votes are held back. Its offer
 // arrives after a second, shortly before the follower's election timeout. The follower must then wait a whole timeout
 // again, or it would win with the damaged state.
 func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
@@ -92,7 +92,7 @@ func TestAnOfferStartsTheElectionTimeoutOver(t *testing.T) {
 		leader := s.startServer("leader")
 		s.startServer("follower")
 		leader.hold("report", all...)
-		leader.hold("promise", all...)
+		leader.hold("vote", all...)
 		for _, node := range s.nodes {
 			node.DeleteKey(quorum.KeySecret)
 		}
@@ -156,7 +156,8 @@ func (s *scenario) saveNodes() (rollBack func()) {
 	}
 }
 
-// rotate has the leader replace the signing secret. That ends its leadership, so rotate also waits for the next election.
+// rotate has the leader replace the signing secret. That ends its leadership, so rotate also waits for the
+// next election.
 func (p *scriptedServer) rotate(secret string) {
 	p.write() // This checks that the server leads, and updates lastLeadership.
 	p.lastLeadership.ReplaceSecret(secret)

@@ -23,7 +23,7 @@ const (
 	commitsMax = 32
 )
 
-// RecoveryEvent is a recovery event: a skipped pause, a loss that was noticed late, or a committed pause. Callers only pass it
+// RecoveryEvent is a skipped pause, a loss that was noticed late, or a committed pause. Callers only pass it
 // on, as JSON; see Server.MergeRecoveryEvents.
 type RecoveryEvent = election.RecoveryEvent
 
@@ -181,12 +181,12 @@ func (s *Server) awaitKnownServers(ctx context.Context, v Vote, plan election.Pl
 	})
 }
 
-// SkippedPause reports that the leadership began after the nodes had lost data, and that nothing was lost: this server had
-// the whole state in its memory, and the others vouched for it.
+// SkippedPause reports that the leadership began after the nodes had lost data, and that nothing was lost: this server
+// had the whole state in its memory, and the others vouched for it.
 func (l *Leadership) SkippedPause() bool { return l.loss.skippedPause }
 
-// MergeRecoveryEvents takes in the recovery events that another server knows of, and returns all that this server knows of
-// now, which are 8 at most. The caller must not change the result.
+// MergeRecoveryEvents takes in the recovery events that another server knows of, and returns all that this server knows
+// of now, which are 8 at most. The caller must not change the result.
 //
 // A state machine that writes KeyFollowers has the leader and each follower exchange these lists until they are equal.
 // If one of them saw a commit that was lost without a pause, the leader stores a pause and ends its leadership.
@@ -213,8 +213,8 @@ func (l *Leadership) MergeRecoveryEvents(heard []RecoveryEvent) []RecoveryEvent 
 }
 
 // pauseLate makes up for a pause that was wrongly left out. It stores the loss as a cold start does, in the last batch
-// of the leadership. The next leadership then begins with the pause and with empty budgets, whoever leads. The caller must hold
-// Server.mu.
+// of the leadership. The next leadership then begins with the pause and with empty budgets, whoever leads. The caller
+// must hold Server.mu.
 func (l *Leadership) pauseLate() {
 	s := l.s
 	s.cfg.Log.Warn("a server came back that saw grants which were lost, so permits may be held twice: " +

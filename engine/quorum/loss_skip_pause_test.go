@@ -24,7 +24,7 @@ import (
 //   - Writing ttl(d) stands for granting a lease of d.
 //   - A state that is marked as incomplete loses its budgets' balances.
 //   - expectPause(d) waits 6 s, checks that the only leader pauses grants for d, and returns that leader.
-//   - hold delays one kind of message: "promise" asks for a vote, "check" confirms the vote, and "end" completes the
+//   - hold delays one kind of message: "vote" asks for a vote, "check" confirms the vote, and "end" completes the
 //     copy of the winner's state to a node.
 
 // nodeAddress plays the host name of a managed Redis, as one server resolves it. It leads to the node in primary.
@@ -142,7 +142,8 @@ func (s *scenario) expectPauseAfterLoss(want time.Duration) *scriptedServer {
 		s.Errorf("%s pauses for %v, want %v", leader.name, left, want)
 	}
 	if leader.lastLeadership.SkippedPause() || leader.lastLeadership.State()[quorum.KeyIncomplete] == "" {
-		s.Errorf("%s goes on with %v, want a state that is marked as incomplete", leader.name, leader.lastLeadership.State())
+		s.Errorf("%s goes on with %v, want a state that is marked as incomplete",
+			leader.name, leader.lastLeadership.State())
 	}
 	return leader
 }
@@ -283,10 +284,10 @@ func TestAPauseIsNotSkippedWithoutEveryCondition(t *testing.T) {
 			follower.allowReconnect(a)
 		},
 		"the follower reports only before the vote": func(_ *scenario, leader, follower oneNodeServer) {
-			leader.hold("promise", a)
+			leader.hold("vote", a)
 			time.AfterFunc(time.Second, func() {
 				follower.disconnect(a)
-				leader.deliverHeld("promise", a)
+				leader.deliverHeld("vote", a)
 			})
 		},
 	} {
@@ -340,7 +341,7 @@ func TestAnUnlistedCandidateMustVouch(t *testing.T) {
 
 		// The leader is back just long enough to see that vote, and cannot replace it with a vote for itself.
 		leader.allowReconnect(a)
-		leader.hold("promise", a)
+		leader.hold("vote", a)
 		s.awaitReconnects()
 		leader.disconnect(a)
 
@@ -361,7 +362,7 @@ func (p oneNodeServer) loseElectionTo(rival oneNodeServer) {
 	p.disconnect(a)
 	p.s.awaitVoteFor(rival)
 	p.allowReconnect(a)
-	p.hold("promise", a)
+	p.hold("vote", a)
 	p.s.awaitReconnects()
 	rival.deliverHeld("check", a)
 	rival.listFollowers(p.name)
@@ -420,7 +421,7 @@ func TestAServerThatHasNotStoppedMustVouchAfterAnotherOneHas(t *testing.T) {
 			first.listFollowers()
 			successor := s.startOnOneNode("successor")
 			first.loseElectionTo(successor)
-			first.hold("promise", a) // It sees the stop, but cannot take over yet.
+			first.hold("vote", a) // It sees the stop, but cannot take over yet.
 			successor.Close()
 			s.awaitReconnects()
 			first.disconnect(a)
@@ -520,7 +521,8 @@ func (s *scenario) splitAcrossTwoPrimaries() (leader, follower oneNodeServer) {
 	follower.write(quorum.Entry{"x", "lost"}, ttl(2*time.Hour))
 	leader.moveTo(a) // After a reconnect, the leader takes a new term.
 	time.Sleep(3 * time.Second)
-	if old, current := leader.lastLeadership.Term(), follower.lastLeadership.Term(); !leader.isLeading() || old <= current {
+	old, current := leader.lastLeadership.Term(), follower.lastLeadership.Term()
+	if !leader.isLeading() || old <= current {
 		s.Fatalf("got the term %d on the old primary, want one above %d", old, current)
 	}
 	return leader, follower
@@ -546,7 +548,7 @@ func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T)
 			leader.moveTo(b)
 		},
 		"the other has since followed on the old primary": func(s *scenario, _, follower oneNodeServer) {
-			follower.hold("promise", a)
+			follower.hold("vote", a)
 			follower.address.primary.Store(s.nodes[a])
 			s.wipe(b)
 			s.awaitReconnects()
@@ -558,7 +560,8 @@ func TestAHigherTermOnTheOldPrimaryDoesNotHideTheGrantsOnTheNewOne(t *testing.T)
 				leader, follower := s.splitAcrossTwoPrimaries()
 				endSplit(s, leader, follower)
 				time.Sleep(8 * time.Second)
-				if leadership := s.onlyLeader().lastLeadership; leadership.SkippedPause() || pauseOf(leadership) < 59*time.Minute {
+				leadership := s.onlyLeader().lastLeadership
+				if leadership.SkippedPause() || pauseOf(leadership) < 59*time.Minute {
 					s.Errorf("got a pause of %v, want an hour or more", pauseOf(leadership))
 				}
 			})
@@ -680,7 +683,7 @@ func (s *scenario) skipPauseOverHiddenLoss(
 	return leader, follower, stranger, onlooker
 }
 
-// rejoin has a server connect to the leader, with which it exchanges the skipped pauses.
+// rejoin has a server connect to the leader, with which it exchanges its recovery events.
 func (p oneNodeServer) rejoin(leader *scriptedServer) {
 	p.reconnect(a)
 	fromLeader := leader.MergeRecoveryEvents(nil)
@@ -744,7 +747,8 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 		leader, follower, failOver := s.startLeaderAndFollower()
 		failOver()
 		s.expectSkippedPause(leader.scriptedServer)
-		// Each new server learns of the skip, and must not take the later commits that it sees for a hidden loss.
+		// Each new server learns of the skipped pause, and must not take the later commits that it sees for a
+		// hidden loss.
 		for i, old := range []oneNodeServer{follower, leader} {
 			old.rejoin(s.onlyLeader())
 			old.Close()
@@ -753,7 +757,7 @@ func TestARollingRestartAfterASkipCausesNoPause(t *testing.T) {
 			restarted := s.startOnOneNode(fmt.Sprint("restarted", i))
 			restarted.rejoin(s.onlyLeader())
 			if got := len(restarted.MergeRecoveryEvents(nil)); got != 1 {
-				s.Errorf("%s knows of %d skips, want 1", restarted.name, got)
+				s.Errorf("%s knows of %d recovery events, want 1", restarted.name, got)
 			}
 			state := s.expectPause(0).lastLeadership.State()
 			if state[quorum.KeyIncomplete] != "" {

@@ -82,7 +82,7 @@ func TestModelFailsWithoutARule(t *testing.T) {
 			Tags:    "modelcheck",
 			Run:     "^TestModel$/^" + strings.ReplaceAll(neededRules[name], " ", "_") + "$",
 			Timeout: 30 * time.Minute,
-			Failure: `broken promise: .*(\n +\d+\. .*)+`,
+			Failure: `broken invariant: .*(\n +\d+\. .*)+`,
 		}}
 		mutants.Add(rule)
 	}

@@ -23,8 +23,8 @@ type arrival struct {
 	step step
 }
 
-// search visits every world within the bounds, and returns their number. It fails if one of them breaks a promise, or
-// if there are too many.
+// search visits every world within the bounds, and returns their number. It fails if one of them breaks an invariant,
+// or if there are too many.
 func (m *model) search() (worlds int, err error) {
 	start := m.start()
 	seen := map[uint64]struct{}{m.hash(start): {}}
@@ -36,7 +36,7 @@ func (m *model) search() (worlds int, err error) {
 		for _, s := range steps {
 			w := queue[0]
 			m.apply(&w, s)
-			if m.isSettled(&w) { // No later world can break a promise.
+			if m.isSettled(&w) { // No later world can break an invariant.
 				continue
 			}
 			hash := m.hash(w)
@@ -46,8 +46,9 @@ func (m *model) search() (worlds int, err error) {
 			seen[hash] = struct{}{}
 			arrivals = append(arrivals, arrival{from: number, step: s})
 			queue = append(queue, w)
-			if promise, _ := m.brokenPromise(&w); promise != "" {
-				return len(seen), fmt.Errorf("broken promise: %s\n%s", promise, m.narrate(start, stepsToLast(arrivals)))
+			if invariant, _ := m.brokenInvariant(&w); invariant != "" {
+				story := m.narrate(start, stepsToLast(arrivals))
+				return len(seen), fmt.Errorf("broken invariant: %s\n%s", invariant, story)
 			}
 		}
 		if len(seen) > worldsMax || len(m.serverStates) > serverStatesMax {
@@ -69,7 +70,7 @@ func stepsToLast(arrivals []arrival) (steps []step) {
 	return steps
 }
 
-// narrate puts a history that breaks a promise into words. It counts the terms from 1.
+// narrate puts a history that breaks an invariant into words. It counts the terms from 1.
 func (m *model) narrate(w world, steps []step) string {
 	termZero := m.highestTerm(&w) - 1
 	lines := []string{"A leads in term 1, and no other server has started."}
@@ -88,7 +89,7 @@ func (m *model) narrate(w world, steps []step) string {
 		}
 		lines = append(lines, line)
 	}
-	if promise, leader := m.brokenPromise(&w); promise != promiseToOwe {
+	if invariant, leader := m.brokenInvariant(&w); invariant != keepsCharges {
 		lines = append(lines, serverName(leader)+" lacks the lease, grants its permit again, and commits that.")
 	}
 	var text strings.Builder

@@ -162,7 +162,7 @@ func TestThePauseOfAMoveCoversEachLeaseThatItHasSeen(t *testing.T) {
 		nodes.replay("serve abc")
 		rewind("c")
 
-		err := move(nodes.subset("abc"), nodes.subset("d"), beforeCall("promise", 1, func() { nodes.replay("empty ab") }))
+		err := move(nodes.subset("abc"), nodes.subset("d"), beforeCall("vote", 1, func() { nodes.replay("empty ab") }))
 
 		testenv.NoError(t, err)
 		nodes.expectLeaseOrPause("d")
@@ -184,7 +184,7 @@ func TestAMoveToAnOverlappingListStopsAnOldServerOrLeavesItUnready(t *testing.T)
 		onSevenNodes(t, c.name, func(t *testing.T, nodes *cluster) {
 			old := nodes.startWithLease("a")
 			delayWhileMarked := func(_ context.Context, op string, deliver func() error) error {
-				if op == "promise" && strings.Contains(record(t, nodes.nodes[a]).Cluster, "moved to") {
+				if op == "vote" && strings.Contains(record(t, nodes.nodes[a]).Cluster, "moved to") {
 					time.Sleep(c.markedFor)
 				}
 				return deliver()
@@ -380,7 +380,7 @@ func TestEqualMovesDoNotMakeTheirOwnMarkLookOutdated(t *testing.T) {
 			testenv.NoError(t, errors.Join(err, conn.Close()))
 			nodes.replay("begin a d 1")
 		}
-		_ = move(nodes.subset("a"), nodes.subset("d"), beforeCall("promise", 3, interfere)) // It loses its votes.
+		_ = move(nodes.subset("a"), nodes.subset("d"), beforeCall("vote", 3, interfere)) // It loses its votes.
 
 		nodes.replay("move a d")
 

@@ -15,8 +15,8 @@ package quorum
 // because a brief stall of the node also lowers the limit.
 const oversizedTries = 2
 
-// oversizedWrites counts a nodeConn's failed writes of oversized batches. The count outlasts a leadership, because another
-// server often takes over during such a write, and each new leader may make the same changes again.
+// oversizedWrites counts a nodeConn's failed writes of oversized batches. The count outlasts a leadership, because
+// another server often takes over during such a write, and each new leader may make the same changes again.
 type oversizedWrites struct {
 	failures int
 	// last is the batch of the latest failure.

@@ -17,7 +17,7 @@ import (
 //
 //   - A manual server campaigns only in elect, which takes the next term.
 //   - seedOldValue commits x=old and a TTL of 30 s.
-//   - hold delays one kind of message until deliverHeld. "promise" asks for a vote, and "check" confirms the vote.
+//   - hold delays one kind of message until deliverHeld. "vote" asks for a vote, and "check" confirms the vote.
 //     "put" and "end" make up a reload, which replaces a node's whole state.
 //   - Forget empties a node, including its vote. A node is "intact" if it has lost nothing. An election without a
 //     quorum of such nodes is a cold start, which pauses grants for the longest TTL. The entry ttl(d) sets that TTL.
@@ -31,23 +31,23 @@ func TestAVoteForgottenBeforeItsConfirmationDoesNotCount(t *testing.T) {
 		first, second := s.startManualServer("first"), s.startManualServer("second")
 
 		// Node a votes for the second server in a later term, and forgets that.
-		first.hold("promise", all...)
+		first.hold("vote", all...)
 		first.elect()
-		second.hold("promise", b, c)
+		second.hold("vote", b, c)
 		second.elect()
 		s.nodes[a].Forget()
 
 		// So the first server still wins the earlier term.
-		first.deliverHeld("promise", a, b, c)
+		first.deliverHeld("vote", a, b, c)
 		first.hold("write", b)
 		first.mustCommit(quorum.Entry{"x", "new"}) // on a and c
 
 		// With the vote of b, the second server seems to have a quorum.
-		second.deliverHeld("promise", b)
+		second.deliverHeld("vote", b)
 		if second.isLeading() {
-			s.Error("the second server leads with a promise that was forgotten")
+			s.Error("the second server leads with a vote that was forgotten")
 		}
-		second.deliverHeld("promise", c)
+		second.deliverHeld("vote", c)
 		s.expectNextLeaderHas("new", all...)
 	})
 }
@@ -57,7 +57,7 @@ func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.seedOldValue()
 		first, second := s.startManualServer("first"), s.startManualServer("second")
-		first.hold("promise", c)
+		first.hold("vote", c)
 		first.elect() // with a and b
 		second.disconnect(a)
 		second.elect()
@@ -65,7 +65,7 @@ func TestALeaderThatWasReplacedCannotFillAnEmptiedNode(t *testing.T) {
 
 		// Node c forgets its vote for the second server, and so accepts the late request of the first.
 		s.nodes[c].Forget()
-		first.deliverHeld("promise", c)
+		first.deliverHeld("vote", c)
 		committed := first.write(quorum.Entry{"x", "other"})
 		if *committed {
 			s.Error("two leaders commit")
@@ -314,7 +314,7 @@ func TestALivingLeaderStopsAColdStart(t *testing.T) {
 					s.Errorf("fresh leads: %v, old leads: %v; want only old to lead",
 						fresh.isLeading(), old.isLeading())
 				}
-				if pause := pauseOf(old.lastLeadership); pause < 20*time.Second { // The pause of 30 s has partly passed.
+				if pause := pauseOf(old.lastLeadership); pause < 20*time.Second { // Part of the 30 s has passed.
 					s.Errorf("the pause is %v, want 20s or more", pause)
 				}
 				s.expectNextLeaderHas("new", all...)
@@ -336,7 +336,7 @@ func TestADeletedKeyIsNoticed(t *testing.T) {
 		next.disconnect(c)
 		return next
 	}
-	t.Run("before a promise", func(t *testing.T) {
+	t.Run("before a vote", func(t *testing.T) {
 		runScenario(t, func(s *scenario) {
 			next := prepare(s)
 			s.nodes[a].DeleteKey("x")

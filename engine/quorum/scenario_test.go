@@ -15,7 +15,8 @@ import (
 
 // This file lets a test fix the order of events in a cluster of three nodes. The test can start each election, and
 // hold, deliver or drop the messages between each server and each node. Time passes only in sleeps. The embedded types
-// cluster and server, from quorum_test.go, are the in-memory nodes and a quorum.Server with a channel of its leaderships.
+// cluster and server, from quorum_test.go, are the in-memory nodes and a quorum.Server with a channel of
+// its leaderships.
 
 // These are the indexes of the three nodes.
 const a, b, c = 0, 1, 2
@@ -96,9 +97,9 @@ func (p *scriptedServer) elect() {
 // reloaded, which gives it the leader's whole state, only if its vote arrives before the election is decided.
 func (p *scriptedServer) electWithFirstVoter(first int) {
 	others := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return n == first })
-	p.hold("promise", others...)
+	p.hold("vote", others...)
 	p.elect()
-	p.deliverHeld("promise", others...)
+	p.deliverHeld("vote", others...)
 }
 
 // isLeading reports whether the server leads, as far as it knows.
@@ -168,7 +169,7 @@ func (p *scriptedServer) allowReconnect(nodes ...int) {
 }
 
 // hold delays the messages of a kind to some nodes until deliverHeld. The kinds are those of quorumtest.Fault, such as
-// "promise" for a vote, "check" for its confirmation, and "put" and "end" for a reload.
+// "vote", "check" for a vote's confirmation, and "put" and "end" for a reload.
 func (p *scriptedServer) hold(op string, nodes ...int) {
 	for _, n := range nodes {
 		p.gates[n].hold(op)

@@ -117,7 +117,7 @@ func TestASnapshotFromJustBeforeTheFirstBatchIsReplaced(t *testing.T) {
 		s.spendAndStop()
 		second := s.startManualServer("second")
 		holdSaves(second)
-		second.hold("promise", c)
+		second.hold("vote", c)
 		second.hold("write", b)
 		second.elect()
 		second.disconnect(c)
@@ -233,8 +233,9 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 		expectFloor := func(p *scriptedServer, want time.Duration) {
 			t.Helper()
 			leadership := p.lastLeadership
-			if got := max(0, leadership.LimitsPauseUntil()-leadership.Clock()).Round(time.Second); got != want || leadership.RecoveryPauseUntil() != 0 {
-				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, leadership.RecoveryPauseUntil(), want)
+			got := max(0, leadership.LimitsPauseUntil()-leadership.Clock()).Round(time.Second)
+			if until := leadership.RecoveryPauseUntil(); got != want || until != 0 {
+				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, until, want)
 			}
 		}
 

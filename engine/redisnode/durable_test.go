@@ -118,7 +118,8 @@ func TestARestartWithIOThreadsOnEitherSideCountsAsALoss(t *testing.T) {
 				got, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: test.declared})
 
 				if want := before == 1 && threads == 1; err != nil || got.Intact != want {
-					t.Errorf("from %d to %d threads: Remembers = %t, %v; want %t", before, threads, got.Intact, err, want)
+					t.Errorf("from %d to %d threads: Intact = %t, %v; want %t",
+						before, threads, got.Intact, err, want)
 				}
 				testenv.NoError(t, conn.Put(t.Context(), vote, 0, nil))
 				testenv.NoError(t, conn.End(t.Context(), vote, 1, quorum.Last{Term: vote.Term, Number: 1}))
@@ -136,7 +137,8 @@ func TestIOThreadsThatStartEndTheConnectionOfADeclaredNode(t *testing.T) {
 	addr := disguise(t, server, "valkey_version:", "other:", "redis_version:", "redis_version:8.8.0\r\nother:",
 		"configured_hz:11", "io_thread_1:clients=1")
 	conn := connect(t, nodeAt(t, "redis://blocked@"+addr))
-	_, err := conn.RequestVote(t.Context(), quorum.Vote{Term: 1, ServerID: "me"}, quorum.Cluster{Name: "a", Durable: true})
+	vote := quorum.Vote{Term: 1, ServerID: "me"}
+	_, err := conn.RequestVote(t.Context(), vote, quorum.Cluster{Name: "a", Durable: true})
 	testenv.NoError(t, err)
 	mustRecord(t, conn)
 

@@ -13,8 +13,8 @@ import (
 )
 
 // This file checks that the tests notice a fault in any condition of the Lua scripts. A mutant is a script with one
-// such fault. In the names below, a "promise" is the node's vote, and a "run" is one incarnation of the Redis server. A
-// node "remembers" if it has lost no data, and is "out" otherwise.
+// such fault. In the names below, a "run" is one incarnation of the Redis server. A node is "intact" if it
+// has lost no data, and is "out" otherwise.
 
 // condition is a piece of text in a script. mutants maps the name of each mutant to what replaces that text. Each
 // condition is removed once and weakened at least once, except that some guards against nil are only removed.
@@ -23,13 +23,13 @@ type condition struct {
 	mutants            map[string]string
 }
 
-// voteMutants are for the check with which four scripts begin. A promise is "term run server_id".
+// voteMutants are for the check with which four scripts begin. A vote is "term run server_id".
 var voteMutants = map[string]string{
-	"removed":                  "false",
-	"passes without a promise": "promised and promised ~= ARGV[1]",
-	"ignores the term":         "string.match(promised or '', ' .*') ~= string.match(ARGV[1], ' .*')",
-	"ignores the run":          "string.gsub(promised or '', ' %S+', '', 1) ~= string.gsub(ARGV[1], ' %S+', '', 1)",
-	"ignores the server":       "string.match(promised or '', '^%d+ %S+') ~= string.match(ARGV[1], '^%d+ %S+')",
+	"removed":               "false",
+	"passes without a vote": "promised and promised ~= ARGV[1]",
+	"ignores the term":      "string.match(promised or '', ' .*') ~= string.match(ARGV[1], ' .*')",
+	"ignores the run":       "string.gsub(promised or '', ' %S+', '', 1) ~= string.gsub(ARGV[1], ' %S+', '', 1)",
+	"ignores the server":    "string.match(promised or '', '^%d+ %S+') ~= string.match(ARGV[1], '^%d+ %S+')",
 }
 
 // sizeMutants are for the test that a hash has as many fields as it should.
@@ -58,7 +58,7 @@ var conditions = []condition{
 	}},
 	{"promise.lua", "cluster", "its_cluster and its_cluster ~= cluster and its_cluster ~= formerly", map[string]string{
 		"removed":                    "false",
-		"only if the node remembers": "remembers and its_cluster ~= cluster and its_cluster ~= formerly",
+		"only if the node is intact": "remembers and its_cluster ~= cluster and its_cluster ~= formerly",
 		"only if the node is out":    "not remembers and its_cluster and its_cluster ~= cluster and its_cluster ~= formerly",
 		"refuses an unused node":     "its_cluster ~= cluster and its_cluster ~= formerly",
 		"ignores the name":           "its_cluster and its_cluster ~= formerly",
@@ -69,7 +69,7 @@ var conditions = []condition{
 		"allows the same term":       "tonumber(term) < tonumber(its_term or 0)",
 		"allows a smaller term":      "term == its_term",
 		"compares texts":             "term <= (its_term or '0')",
-		"only if the node remembers": "remembers and tonumber(term) <= tonumber(its_term or 0)",
+		"only if the node is intact": "remembers and tonumber(term) <= tonumber(its_term or 0)",
 		"only if the node is out":    "not remembers and tonumber(term) <= tonumber(its_term or 0)",
 	}},
 	// A poll calls promise.lua without a term. The same guard "term and" before the condition "cluster" has no mutant,
@@ -77,7 +77,7 @@ var conditions = []condition{
 	{"promise.lua", "a poll has no term", "term and tonumber(term)", map[string]string{"removed": "tonumber(term)"}},
 	{"promise.lua", "a poll does not vote", "elseif term then", map[string]string{
 		"removed":                    "else",
-		"only if the node remembers": "elseif term or not remembers then",
+		"only if the node is intact": "elseif term or not remembers then",
 		"only if the node is out":    "elseif term or remembers then",
 	}},
 	{"promise.lua", "a node stays out", "remembers and fields or 0", map[string]string{
@@ -86,11 +86,11 @@ var conditions = []condition{
 		"only in the same run": "its_run == run and fields or 0",
 	}},
 
-	{"read.lua", "promise", "promised ~= ARGV[1]", voteMutants},
+	{"read.lua", "vote", "promised ~= ARGV[1]", voteMutants},
 	{"read.lua", "size", "tonumber(fields) == redis.call('HLEN', KEYS[1])", sizeMutants("KEYS[1]")},
 	{"read.lua", "a check has no page", "cursor == ''", map[string]string{
 		"removed":                    "false",
-		"only if the node remembers": "cursor == '' and remembers == 1",
+		"only if the node is intact": "cursor == '' and remembers == 1",
 	}},
 	{"read.lua", "last page", "cursor == '0'", map[string]string{
 		"removed":                "false",
@@ -122,7 +122,7 @@ var conditions = []condition{
 		"never omits": "false",
 	}},
 
-	{"write.lua", "promise", "promised ~= ARGV[1]", voteMutants},
+	{"write.lua", "vote", "promised ~= ARGV[1]", voteMutants},
 	{"write.lua", "size", "tonumber(fields) ~= before", map[string]string{
 		"removed":         "false",
 		"allows too few":  "(tonumber(fields) or 0) < before",
@@ -148,7 +148,7 @@ var conditions = []condition{
 		"only if it shrank": "after < before",
 	}},
 
-	{"put.lua", "promise", "promised ~= ARGV[1]", voteMutants},
+	{"put.lua", "vote", "promised ~= ARGV[1]", voteMutants},
 	{"put.lua", "order", "(parts or '0') ~= ARGV[2]", map[string]string{
 		"removed":                "false",
 		"allows any first part":  "parts and parts ~= ARGV[2]",
@@ -160,7 +160,7 @@ var conditions = []condition{
 		"stops after 4000": "i = 3, math.min(3, #ARGV),",
 	}},
 
-	{"end.lua", "promise", "promised ~= ARGV[1]", voteMutants},
+	{"end.lua", "vote", "promised ~= ARGV[1]", voteMutants},
 	{"end.lua", "parts", "parts ~= ARGV[2]", map[string]string{
 		"removed":         "false",
 		"allows too few":  "tonumber(parts or 0) > tonumber(ARGV[2])",

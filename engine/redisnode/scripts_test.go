@@ -16,15 +16,15 @@ import (
 
 // These tests are for the conditions of the Lua scripts that only Redis has. Package nodetest has the others.
 //
-// A "promise" is the node's vote. A node "remembers" if it has lost no data, and is "out" otherwise. Only a node that
+// A node is "intact" if it has lost no data, and is "out" otherwise. Only a node that
 // is out keeps the reports of what permitd servers saw. A reload collects a new state with Put, and installs it
 // with End. connectAndLoad gets the vote and reloads an empty state. node.go explains the fields that begin with a dot.
 
 func TestAReloadDoesNotEndAfterSomebodyChangedItsKeys(t *testing.T) {
 	for name, command := range map[string][]any{
-		"an entry of the reload is deleted":     {"HDEL", "permitd:reload", "a"},
-		"an entry is added to the reload":       {"HSET", "permitd:reload", "b", "1"},
-		"the state is deleted with the promise": {"DEL", "permitd:state"},
+		"an entry of the reload is deleted":  {"HDEL", "permitd:reload", "a"},
+		"an entry is added to the reload":    {"HSET", "permitd:reload", "b", "1"},
+		"the state is deleted with the vote": {"DEL", "permitd:state"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
@@ -86,7 +86,7 @@ func TestADeclarationOfDurabilityDoesNotCoverAnEarlierRestart(t *testing.T) {
 
 			testenv.NoError(t, err)
 			if record.Intact {
-				t.Error("got a node that remembers, want one that is out")
+				t.Error("got an intact node, want one that is out")
 			}
 			if record.Report.Seen != wantReport {
 				t.Errorf("the node has a report: %t, want %t", record.Report.Seen, wantReport)
@@ -111,8 +111,8 @@ func TestANodeKeepsWitnessesBesideAReportThatHadNone(t *testing.T) {
 	}
 }
 
-// read.lua takes the promise, a cursor, the entries and bytes of a page, and optionally the size above which a full
-// page omits a value. It returns whether the node remembers, the next cursor, and the page as keys and values.
+// read.lua takes the vote, a cursor, the entries and bytes of a page, and optionally the size above which a full
+// page omits a value. It returns whether the node is intact, the next cursor, and the page as keys and values.
 
 func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 	// A hash of short entries is scanned at once, in the order of its keys' arrival. The page's 30 bytes are full at
@@ -150,7 +150,7 @@ func TestTheReadScriptOmitsOnlyLargeValuesFromAFullPage(t *testing.T) {
 	}
 }
 
-// stateWithEntries returns the fields of a state that has the promise "p". With values of over 64 bytes, Redis scans it
+// stateWithEntries returns the fields of a state that has the vote "p". With values of over 64 bytes, Redis scans it
 // in several steps.
 func stateWithEntries(entries, valueBytes int) map[string]string {
 	state := map[string]string{".promised": "p"}
@@ -177,7 +177,7 @@ func TestTheReadScriptEndsALaterPageWithTheState(t *testing.T) {
 	if cursor != "0" {
 		t.Errorf("got the cursor %q after the last page, want 0", cursor)
 	}
-	if want := entries + 1; first+rest != want { // The promise is an entry too.
+	if want := entries + 1; first+rest != want { // The vote is an entry too.
 		t.Errorf("got pages of %d and %d entries, want %d in all", first, rest, want)
 	}
 }

@@ -117,16 +117,16 @@ func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
 func TestAPlanNeedsAnIntactQuorumOrElseEveryNode(t *testing.T) {
 	for s := range candidateSnapshots {
 		voted := s.count(func(n Node) bool { return n.Ballot.Term == term })
-		remember := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.Intact })
+		intact := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.Intact })
 		givenUp := s.count(func(n Node) bool { return n.GivenUp })
-		warm := remember >= 2
+		warm := intact >= 2
 		cold := !warm && voted >= 2 && voted+givenUp == 3
 		plan, ok := PlanTakeover(s)
 		if ok != (warm || cold) || plan.Cold != cold {
 			t.Fatalf("%+v\ngot ok %t and cold %t, want %t and %t", s, ok, plan.Cold, warm || cold, cold)
 		}
-		if warm && len(plan.Voters) != remember {
-			t.Fatalf("%+v\ngot the voters %v, want the %d that remember", s, plan.Voters, remember)
+		if warm && len(plan.Voters) != intact {
+			t.Fatalf("%+v\ngot the voters %v, want the %d that are intact", s, plan.Voters, intact)
 		}
 		if cold && len(plan.Voters) != voted {
 			t.Fatalf("%+v\ngot the voters %v, want all %d that voted", s, plan.Voters, voted)

@@ -87,7 +87,7 @@ func TestAWitnessNamesTheNewestTermOfAnotherLeader(t *testing.T) {
 
 // Leader A skipped a pause in term 30, believing that it alone had led since term 10. A server that saw another leader
 // commit in those terms, or saw the terms go back, asks for a pause of that commit's TTL. It must ask only once.
-func TestOnlyACommitThatASkipHidesIsOwedAPause(t *testing.T) {
+func TestOnlyACommitThatASkippedPauseHidesIsOwedAPause(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		saw  []Commit

@@ -4,7 +4,7 @@ package quorum
 
 import "slices"
 
-// This file has the promises that the model check (model_test.go) tests in each world, or state of the cluster. Any
+// This file has the invariants that the model check (model_test.go) tests in each world, or state of the cluster. Any
 // leader may grant a lease of an hour, once, at any moment. From its commit on, every leader that lacks the lease tries
 // in every world to grant its permit again. That must never be committed.
 //
@@ -12,9 +12,9 @@ import "slices"
 // is elected. Nobody has reported the lease, so B is excused. When A comes back, B must begin a late pause.
 
 const (
-	promiseToKeep  = "a committed batch survives while a quorum keeps its data"
-	promiseToPause = "after a loss of data, nobody grants before the forgotten leases have expired"
-	promiseToOwe   = "a cold start that keeps the budgets has every committed charge"
+	keepsCommits    = "a committed batch survives while a quorum keeps its data"
+	pausesAfterLoss = "after a loss of data, nobody grants before the forgotten leases have expired"
+	keepsCharges    = "a cold start that keeps the budgets has every committed charge"
 )
 
 // duties is what the cluster owes the holder of the lease, by web/docs/guarantees.md. No server can read it.
@@ -124,10 +124,10 @@ func respectsLease(w *world, r *serverState) bool {
 	return r.hasLease || (w.duties.quorumLost && r.pauses)
 }
 
-// brokenPromise returns the promise that a world breaks and the leader that can grant the permit again, or "".
-func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
+// brokenInvariant returns the invariant that a world breaks and the leader that can grant the permit again, or "".
+func (m *model) brokenInvariant(w *world) (invariant string, leader uint8) {
 	if w.duties.forgotCharge {
-		return promiseToOwe, 0
+		return keepsCharges, 0
 	}
 	if !m.leaseIsCommitted(w) || w.duties.excused {
 		return "", 0
@@ -138,9 +138,9 @@ func (m *model) brokenPromise(w *world) (promise string, leader uint8) {
 			continue
 		}
 		if w.duties.quorumLost {
-			return promiseToPause, i
+			return pausesAfterLoss, i
 		}
-		return promiseToKeep, i
+		return keepsCommits, i
 	}
 	return "", 0
 }
@@ -155,8 +155,8 @@ func (m *model) canGrantAgain(w world, leader uint8) bool {
 	return m.server(&w, leader).grantedAgain
 }
 
-// isSettled reports that no later world can break a promise, so the search need not go on. Either the loss is excused
-// for good, or no new leadership will begin and the present ones cannot disagree about the lease.
+// isSettled reports that no later world can break an invariant, so the search need not go on. Either the loss is
+// excused for good, or no new leadership will begin and the present ones cannot disagree about the lease.
 func (m *model) isSettled(w *world) bool {
 	if w.duties.forgotCharge {
 		return false
