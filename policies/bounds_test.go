@@ -101,7 +101,7 @@ func TestAnImportEndsACallWhoseTimeIsUp(t *testing.T) {
 func TestABindingCannotExceedTheLongestTimeout(t *testing.T) {
 	t.Parallel()
 	for timeout, want := range map[time.Duration]error{TimeoutMax: nil, TimeoutMax + 1: semaphore.ErrInvalid} {
-		if err := CheckModuleBinding(constantPolicy(1), engine.Binding{Timeout: timeout}); !errors.Is(err, want) {
+		if err := checkModuleBinding(constantPolicy(1), engine.Binding{Timeout: timeout}); !errors.Is(err, want) {
 			t.Errorf("%v: got %v, want %#v", timeout, err, want)
 		}
 	}

@@ -51,7 +51,7 @@ func TestABadZoneIsRefusedAtTheBind(t *testing.T) {
 		"zone UTC\nclosed":              "line 3: closed; expected",
 	} {
 		b := engine.Binding{Name: "builtin:hours", Config: "open Mon 08:00-18:00\n" + lines}
-		for _, err := range []error{h.CheckBinding(t.Context(), b), CheckModuleBinding(BuiltinModule(b.Name), b)} {
+		for _, err := range []error{h.CheckBinding(t.Context(), b), checkModuleBinding(BuiltinModule(b.Name), b)} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%q: got %v, want an error with %q", lines, err, want)
 			}
@@ -69,7 +69,7 @@ func TestAGuessAtTheLineForAZoneLeadsToZone(t *testing.T) {
 	} {
 		b := engine.Binding{Name: "builtin:hours", Config: "open Mon 08:00-18:00\n" + line}
 		want := "line 2: " + line + "; expected a line such as: open 1-5 08:00-18:00, zone Europe/Paris, outside deny"
-		for _, err := range []error{h.CheckBinding(t.Context(), b), CheckModuleBinding(BuiltinModule(b.Name), b)} {
+		for _, err := range []error{h.CheckBinding(t.Context(), b), checkModuleBinding(BuiltinModule(b.Name), b)} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("got %v, want an error with %q", err, want)
 			}
