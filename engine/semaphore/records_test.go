@@ -122,7 +122,7 @@ func TestEveryFieldOfARequestIsLoadedOrKnownToBeTransient(t *testing.T) {
 	t.Parallel()
 	setByRestoreRequest := []string{"memory", "group", "sequence"}
 	transient := []string{
-		"isConsume", "usageReported", "releasedByConnection", "releasedUnfinished", "advancedShareTag", "skipsMinHold",
+		"isConsume", "usageReported", "releasedByConnection", "releasedUnfinished", "advancedTenantTag", "skipsMinHold",
 		"grantUnused", "firstID", "waiter", "confirmedByHolder", "changed", "repeats", "usedFollows",
 	}
 	loaded := filled[leaseRecord](t).decoded("id").r
