@@ -21,7 +21,7 @@ type (
 	Pause = definition.Pause
 	// Binding ties a semaphore to a policy. The zero value is none.
 	Binding = definition.Binding
-	// Limits are the budgets, share overrides and slots of a Definition. They are shared, so never change them: make a
+	// Limits are the budgets, tenant overrides and slots of a Definition. They are shared, so never change them: make a
 	// copy.
 	Limits = definition.Limits
 
@@ -40,7 +40,7 @@ type (
 
 	// Observation counts the requests over the limits of a semaphore or template with ObserveOnly.
 	Observation = observation.Observation
-	// NameCount says how often a share or a name was over a limit.
+	// NameCount says how often a tenant or a name was over a limit.
 	NameCount = observation.NameCount
 
 	// Allowance counts what each user has of a resource of the server. Near its limit, the heaviest users are refused
@@ -51,9 +51,6 @@ type (
 	// AllowanceStatus is a snapshot of an Allowance, in its unit.
 	AllowanceStatus = overload.AllowanceStatus
 )
-
-// ParseSlots reads what Slots.String writes. Spans that are out of order, touch or overlap are an error.
-func ParseSlots(text string) (Slots, error) { return slots.Parse(text) }
 
 // ChainName is the name of the Binding that stands for a list of policies.
 const ChainName = definition.ChainName

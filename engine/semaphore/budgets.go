@@ -14,7 +14,7 @@ import (
 // Package budget counts the tokens. This file decides which budgets apply to whom.
 //
 // A balance is what is left of the budgets of one owner. A semaphore holds its own balance. The ledger (budgets.ledger)
-// is a map of the balances whose owners may leave the memory. It has the balance of a share (tenant) under tenantKey,
+// is a map of the balances whose owners may leave the memory. It has the balance of a tenant under tenantKey,
 // and that of a template's idle semaphore (memory_guard_idle.go) under the semaphore's name.
 
 // budgets owns the ledger, and the callbacks for spending and warnings. It finds, charges and refills balances.
@@ -29,21 +29,21 @@ type budgets struct {
 	onSpending func(Spending)
 	// onWarning is the callback that OnWarning has set, or nil.
 	onWarning func(string)
-	// ledger has the balances of shares, and of idle semaphores that were dropped from memory.
+	// ledger has the balances of tenants, and of idle semaphores that were dropped from memory.
 	ledger *budget.Ledger
 }
 
-// tenantSeparator stands between the semaphore and the share in a key. No name contains it.
+// tenantSeparator stands between the semaphore and the tenant in a key. No name contains it.
 const tenantSeparator = "\t"
 
-// tenantKey returns the key of a share's balance. With the share "" it is also the prefix of the keys of all shares.
+// tenantKey returns the key of a tenant's balance. With the tenant "" it is also the prefix of the keys of all tenants.
 func tenantKey(semaphore, tenant string) string {
 	return semaphore + tenantSeparator + storedTenantName(tenant)
 }
 
-// storedTenantName returns the name of a share as it stands in a key. A share is named by an attribute, which may be any
-// text, so an invalid name is hashed. No definition can list such a share, so it has the default budgets, those of "*",
-// with or without the hash.
+// storedTenantName returns the name of a tenant as it stands in a key. A tenant is named by an attribute, which may be
+// any text, so an invalid name is hashed. No definition can list such a tenant, so it has the default budgets, those of
+// "*", with or without the hash.
 func storedTenantName(tenant string) string {
 	if ValidText("share", tenant, 0, NameMax) != nil {
 		return fmt.Sprintf("%s%x", tenantSeparator, sha256.Sum256([]byte(tenant)))
@@ -51,7 +51,7 @@ func storedTenantName(tenant string) string {
 	return tenant
 }
 
-// rulesAt returns the rules of a balance of sem or of one of its shares, which has these budgets.
+// rulesAt returns the rules of a balance of sem or of one of its tenants, which has these budgets.
 func (bs *budgets) rulesAt(sem *semaphore, budgets map[string]Budget) budget.Rules {
 	return bs.rules(budgets, sem.dataLossUnix, sem.unpaidFence)
 }
@@ -72,10 +72,10 @@ func (bs *budgets) define(sem *semaphore) {
 	bs.ledger.Define(&sem.budgets, rules, sem.def.BackoffMax())
 }
 
-// noBalance is the balance of each share without budgets. It is never changed.
+// noBalance is the balance of each tenant without budgets. It is never changed.
 var noBalance budget.Balance
 
-// tenantBalance returns the balance of a share's own budgets.
+// tenantBalance returns the balance of a tenant's own budgets.
 func (bs *budgets) tenantBalance(sem *semaphore, tenant string) *budget.Balance {
 	budgets := sem.def.BudgetsOf(tenant)
 	if len(budgets) == 0 {
@@ -84,7 +84,7 @@ func (bs *budgets) tenantBalance(sem *semaphore, tenant string) *budget.Balance 
 	return bs.ledger.Open(tenantKey(sem.name, tenant), bs.rulesAt(sem, budgets))
 }
 
-// chargeGrant charges the cost of r to the budgets of sem and of r's share (tenant), and adds it to p.Cost.
+// chargeGrant charges the cost of r to the budgets of sem and of r's tenant, and adds it to p.Cost.
 func (bs *budgets) chargeGrant(sem *semaphore, r *request, p *Permits) {
 	bs.charge(&sem.budgets, r, p)
 	if sem.added.constraintsOf(r)&addedRates != 0 {
@@ -127,7 +127,7 @@ func (bs *budgets) prepaidBatch(r *request) int64 {
 	if batch == 0 || slices.ContainsFunc(r.lease.Permits, uncharged) {
 		return 0
 	}
-	// A share's prepayment outlasts an edit of the definition. r may fit only because that edit dropped another budget
+	// A tenant's prepayment outlasts an edit of the definition. r may fit only because that edit dropped another budget
 	// or a pause, so the edit must be committed too.
 	for _, sem := range r.semaphores {
 		batch = max(batch, sem.editedInBatch)
@@ -138,7 +138,7 @@ func (bs *budgets) prepaidBatch(r *request) int64 {
 	return batch
 }
 
-// firstTenantBalance returns one of the balances that the ledger keeps for the shares of a semaphore; nil if there is
+// firstTenantBalance returns one of the balances that the ledger keeps for the tenants of a semaphore; nil if there is
 // none.
 func (bs *budgets) firstTenantBalance(name string) *budget.Balance {
 	for _, b := range bs.ledger.Range(tenantKey(name, ""), "") {
@@ -148,9 +148,9 @@ func (bs *budgets) firstTenantBalance(name string) *budget.Balance {
 }
 
 // nextInLedger returns the first semaphore name that begins with prefix, sorts behind after, and has a balance in
-// the ledger, its own or a share's. It returns "" if there is none.
+// the ledger, its own or a tenant's. It returns "" if there is none.
 func (bs *budgets) nextInLedger(prefix, after string) string {
-	// The newline sorts behind the keys of the name's shares, and before each longer name.
+	// The newline sorts behind the keys of the name's tenants, and before each longer name.
 	for key := range bs.ledger.Range(prefix, after+"\n") {
 		name, _, _ := strings.Cut(key, tenantSeparator)
 		return name
@@ -171,18 +171,18 @@ func (bs *budgets) statusOf(balance *budget.Balance) (list []BudgetStatus) {
 	return list
 }
 
-// tenantNameMax bounds the name of a share, in bytes. No attribute of a request is longer.
+// tenantNameMax bounds the name of a tenant, in bytes. No attribute of a request is longer.
 const tenantNameMax = 1024
 
 func tenantTooLong(tenant string) error {
 	return invalid("share", "has %d bytes, but no request can name a tenant of over %d", len(tenant), tenantNameMax)
 }
 
-// listedHash matches how lists show a share that is Hashed. The command line and the console add "sha256:".
+// listedHash matches how lists show a tenant that is Hashed. The command line and the console add "sha256:".
 var listedHash = regexp.MustCompile(`^(?:sha256:)?([0-9a-f]{64})$`)
 
-// hashedTenantKey returns the ledger's key for a share. If share looks like a hash, the key is that of the share whose
-// name has this hash.
+// hashedTenantKey returns the ledger's key for a tenant. If tenant looks like a hash, the key is that of the tenant
+// whose name has this hash.
 func hashedTenantKey(semaphore, tenant string) string {
 	if match := listedHash.FindStringSubmatch(tenant); match != nil {
 		return semaphore + tenantSeparator + tenantSeparator + match[1]
@@ -190,11 +190,11 @@ func hashedTenantKey(semaphore, tenant string) string {
 	return tenantKey(semaphore, tenant)
 }
 
-// listedTenantKey returns the ledger's key for a share that an operator has named, perhaps by a hash from a list.
+// listedTenantKey returns the ledger's key for a tenant that an operator has named, perhaps by a hash from a list.
 //
 // A tenant's real name can look like a hash too, such as the digest of its API key, and a top-up must reach that tenant
-// even before it has a balance. So share counts as a hash only if the ledger has a balance under that hash, and d has
-// no budgets for a share of that very name.
+// even before it has a balance. So the argument tenant counts as a hash only if the ledger has a balance under that
+// hash, and d has no budgets for a tenant of that very name.
 func (bs *budgets) listedTenantKey(semaphore string, d *Definition, tenant string) string {
 	hashed := hashedTenantKey(semaphore, tenant)
 	if _, named := d.LimitsOrNone().TenantBudgets[tenant]; !named && bs.ledger.Find(hashed) != nil {
@@ -203,25 +203,25 @@ func (bs *budgets) listedTenantKey(semaphore string, d *Definition, tenant strin
 	return tenantKey(semaphore, tenant)
 }
 
-// listedTenantBalance returns the balance of a share that an operator has named. See listedTenantKey.
+// listedTenantBalance returns the balance of a tenant that an operator has named. See listedTenantKey.
 func (bs *budgets) listedTenantBalance(sem *semaphore, tenant string) *budget.Balance {
 	key := bs.listedTenantKey(sem.name, &sem.def, tenant)
 	return bs.ledger.Open(key, bs.rulesAt(sem, sem.def.BudgetsOf(tenant)))
 }
 
-// addIdleTenants appends the shares that have a balance but neither hold nor wait, by name, until list has TenantsListed
-// entries. A tenant that only consumes holds no lease, and would otherwise be missing most of the time.
+// addIdleTenants appends the tenants that have a balance but neither hold nor wait, by name, until list has
+// TenantsListed entries. A tenant that only consumes holds no lease, and would otherwise be missing most of the time.
 func (bs *budgets) addIdleTenants(sem *semaphore, list []TenantStatus) []TenantStatus {
 	if len(sem.def.LimitsOrNone().TenantBudgets) == 0 {
 		return list
 	}
 	prefix := tenantKey(sem.name, "")
 	add := func(name string) {
-		if sh := sem.tenants.of(name); sh.permits+sh.waiting() == 0 && len(list) < TenantsListed {
+		if tn := sem.tenants.of(name); tn.permits+tn.waiting() == 0 && len(list) < TenantsListed {
 			list = append(list, TenantStatus{Name: name, Max: sem.def.CapOf(name)})
 		}
 	}
-	if bs.ledger.Find(prefix) != nil { // This is the share without a name.
+	if bs.ledger.Find(prefix) != nil { // This is the tenant without a name.
 		add("")
 	}
 	for key := range bs.ledger.Range(prefix, prefix+" ") { // This skips hashed names, which sort before a space.
@@ -233,7 +233,8 @@ func (bs *budgets) addIdleTenants(sem *semaphore, list []TenantStatus) []TenantS
 	return list
 }
 
-// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise it returns 0.
+// recentLoss returns the Unix time at which EmptyBudgets ran, if that was within budget.LossKept. Otherwise it returns
+// 0.
 func (bs *budgets) recentLoss() int64 {
 	if bs.ledger.Emptied == 0 || bs.now >= bs.ledger.Emptied+budget.LossKept {
 		return 0
@@ -246,7 +247,7 @@ func (bs *budgets) recentLoss() int64 {
 // forgetLoss makes the budgets of new names begin full again. Call topUpKeys.storeAgain afterwards.
 func (bs *budgets) forgetLoss() { bs.ledger.Emptied = 0 }
 
-// tenantsBeginEmpty reports whether d gives shares (tenants) a quota that begins empty, because data was lost in the
+// tenantsBeginEmpty reports whether d gives tenants a quota that begins empty, because data was lost in the
 // quota's present window. lossUnix is the Unix time of the loss, or 0 if there was none.
 func (bs *budgets) tenantsBeginEmpty(d *Definition, lossUnix int64) bool {
 	if lossUnix == 0 {
@@ -277,7 +278,7 @@ func (bs *budgets) refillInLedger(name string, d *Definition, f *refilling) {
 	}
 }
 
-// refillTenant fills b, which is a balance of the share that f names.
+// refillTenant fills b, which is a balance of the tenant that f names.
 func (bs *budgets) refillTenant(b *budget.Balance, lastFence int64, f *refilling) {
 	for _, status := range bs.statusOf(b) {
 		f.tenantHasSpent = f.tenantHasSpent || f.covers(status.Name) && status.Balance < status.Capacity()

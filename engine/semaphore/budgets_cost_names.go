@@ -49,7 +49,8 @@ func withMeantNames(semaphores []*semaphore, used map[string]int64) map[string]i
 	return corrected
 }
 
-// meantCost returns the cost for which name, a key of given, is probably a typing error. It returns "" if there is none.
+// meantCost returns the cost for which name, a key of given, is probably a typing error. It returns "" if there is
+// none.
 func meantCost(semaphores []*semaphore, given map[string]int64, name string) string {
 	if isCounted(semaphores, name) {
 		return ""
@@ -155,7 +156,7 @@ func (sem *semaphore) noteUnfilled(r *Report) {
 	}
 }
 
-// costs returns the names of the costs that the budgets of a semaphore and of its shares count.
+// costs returns the names of the costs that the budgets of a semaphore and of its tenants count.
 func (sem *semaphore) costs() []string {
 	if sem.version != nil {
 		return sem.version.Costs

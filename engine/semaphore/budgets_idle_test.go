@@ -12,7 +12,7 @@ import (
 	"github.com/permitd/permitd/engine/internal/tombstone"
 )
 
-// A balance is what is left of the budgets of an owner, which is a share (tenant) or one name of a template. An idle
+// A balance is what is left of the budgets of an owner, which is a tenant or one name of a template. An idle
 // owner is unloaded ("shelved") from memory. Its balance must stay, or the owner would get its budget twice.
 //
 // After a definition is edited, a sweep updates the balances, itemsPerSlice (250) per step. Tests that need several
@@ -49,7 +49,7 @@ func (w *workload) checkBalance(c client, want int64) {
 	}
 }
 
-// balanceRecords counts the stored balances of shares and of unloaded names.
+// balanceRecords counts the stored balances of tenants and of unloaded names.
 func (w *workload) balanceRecords() (n int) {
 	for key := range w.records {
 		if strings.HasPrefix(key, budget.RecordPrefix) {
@@ -79,9 +79,9 @@ func forEachOwnerKind(t *testing.T, test func(w *workload, define func(map[strin
 		definition func(map[string]Budget) Definition
 		owner      func(int) client
 	}{
-		{"share", perTenant, tenantClient},
+		{"tenant", perTenant, tenantClient},
 		{"name", perName, nameClient},
-		{"share of a name", perTenant, nameClient},
+		{"tenant of a name", perTenant, nameClient},
 	} {
 		t.Run(kind.name, func(t *testing.T) {
 			w := newWorkload(t)
@@ -156,7 +156,8 @@ func TestIdleBalancesFollowEditsLossesAndRefills(t *testing.T) {
 func TestAnotherShareByResetsTheTenantsOfUnloadedNames(t *testing.T) {
 	t.Parallel()
 	sharedBy := func(attribute string) Definition {
-		return Definition{ShareBy: attribute, Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": monthly}}}
+		limits := &Limits{TenantBudgets: map[string]map[string]Budget{"*": monthly}}
+		return Definition{ShareBy: attribute, Limits: limits}
 	}
 	for name, c := range map[string]struct {
 		change func(w *workload)

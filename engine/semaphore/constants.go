@@ -79,7 +79,7 @@ const (
 	// SlotNamesMax is the most slots of a semaphore that may be named or disabled.
 	SlotNamesMax       = definition.SlotNamesMax
 	TenantOverridesMax = definition.TenantOverridesMax
-	// TenantsListed is the most shares in Detail.Tenants.
+	// TenantsListed is the most tenants in Detail.Tenants.
 	TenantsListed = 100
 	TemplatesMax  = 1000
 )

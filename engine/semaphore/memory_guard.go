@@ -15,7 +15,7 @@ import (
 // by user. Beyond its limit it has a small reserve for users who have little, so that one greedy user does not lock out
 // the others.
 //
-// A balance is what is left of the budgets of a semaphore or a share (tenant). The balances of shares, and of a
+// A balance is what is left of the budgets of a semaphore or a tenant. The balances of tenants, and of a
 // template's idle semaphores (memory_guard_idle.go), outlive all requests. So they have their own Allowance within the
 // limit.
 
@@ -139,7 +139,7 @@ func (mg *memoryGuard) free(a *Acquire, size int, needed []*semaphore, rateUnuse
 }
 
 // admitBalances returns an error if a request would add a balance for which there is no room. Nobody can release a
-// balance, and a monthly quota keeps it for weeks. So callers who invent shares or names must not use up the memory of
+// balance, and a monthly quota keeps it for weeks. So callers who invent tenants or names must not use up the memory of
 // all others. They get neither more than the allowance of balances, nor the last part of the memory.
 //
 // Dropping the oldest balance instead would let its owner spend the same budget twice.
@@ -199,8 +199,8 @@ func (mg *memoryGuard) isNewRate(a *Acquire, sem *semaphore) bool {
 	return !exists && mg.budgets.ledger.Find(sem.name) == nil && !mg.mayOverflow(sem)
 }
 
-// isNewTenant reports whether a request would add a balance for an unknown share. A share is known if it has a balance,
-// permits or waiters, or if the definition names it.
+// isNewTenant reports whether a request would add a balance for an unknown tenant. A tenant is known if it has a
+// balance, permits or waiters, or if the definition names it.
 func (mg *memoryGuard) isNewTenant(sem *semaphore, tenant string) bool {
 	l := sem.def.LimitsOrNone()
 	_, named := l.TenantBudgets[tenant]

@@ -234,13 +234,13 @@ type modelRoute struct {
 	path    string
 	rate    Budget
 	limit   int
-	crowded bool
+	flooded bool
 }
 
 // call makes a call, and fails if it is refused although it is owed a grant. It reports whether it was granted.
 func (m *floodModel) call(r modelRoute, who string, isOwed bool) bool {
 	e := m.consumeAt(r.path+who, shop, 0, naming(r.rate), namingLimit(r.limit))
-	if e.Granted == nil && (isOwed || !r.crowded || e.Failed == nil || e.Failed.Kind != ErrTooMany.Kind) {
+	if e.Granted == nil && (isOwed || !r.flooded || e.Failed == nil || e.Failed.Kind != ErrTooMany.Kind) {
 		m.Fatalf("at %v, %s of %+v got %+v and the error %v, want a grant", m.now, who, r, e.Refused, e.Failed)
 	}
 	return e.Granted != nil
@@ -300,7 +300,7 @@ func TestFloodsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
 		m.state = New(room)
 		m.state.LimitMemory(memory)
 		for i, path := range []string{"api/", "api/login/", "search/"} {
-			r := modelRoute{path: path, limit: pick(random, 0, 2), crowded: i == 0}
+			r := modelRoute{path: path, limit: pick(random, 0, 2), flooded: i == 0}
 			r.rate = pick(random, tenASecond, tenAMinute, Budget{Amount: 30, Per: time.Hour})
 			if r.rate != tenASecond && random.oneIn(2) { // The rate is then an addition, and no new name overflows.
 				m.define(path+"*", Definition{Limit: 2})
@@ -309,7 +309,7 @@ func TestFloodsHarmOnlyNewNamesOfTheirOwnRoute(t *testing.T) {
 				m.startUser(r, fmt.Sprint("steady", user), 20*time.Second)
 				m.startUser(r, fmt.Sprint("pausing", user), 4*time.Minute)
 			}
-			if r.crowded {
+			if r.flooded {
 				m.startVisitors(r, 150, 20*time.Second)
 			} else {
 				m.startVisitors(r, 1, 2*time.Minute)

@@ -85,7 +85,8 @@ func (r *request) footprint() int {
 		n += r.lease.Holder.callFootprint()
 	}
 	if w := r.waiter; w != nil {
-		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn) + len(w.credential) + queuedBytes*(len(r.semaphores)-1)
+		n += waiterBytes + costFootprint(w.cost) + len(w.nestedIn) + len(w.credential)
+		n += queuedBytes * (len(r.semaphores) - 1)
 		if w.choice != nil {
 			n += (wantBytes + queuedBytes + standInBytes) * (len(w.choice.wants) - 1)
 		}

@@ -7,8 +7,8 @@ import (
 )
 
 // queues owns the subqueues, the bundles and the list of pending semaphores. It keeps candidates, reservations and the
-// turns of shares up to date, and says what keeps a request from its grant (findBlocker). It grants nothing: it marks a
-// semaphore as pending, and State.serve grants there.
+// turns of tenants up to date, and says what keeps a request from its grant (findBlocker). It grants nothing: it marks
+// a semaphore as pending, and State.serve grants there.
 //
 // Invariant: a subqueue or a bundle is in its map only while it has waiters. A semaphore is in pending at most once.
 // Nothing is recomputed by itself, so state_serve.go has a table of the calls that each change needs.
@@ -20,7 +20,7 @@ type queues struct {
 
 	// promotedAt is promotion.At of the latest promotion.
 	promotedAt time.Duration
-	// subqueues has the subqueues by subqueueName, except those of shares, which are part of their share.
+	// subqueues has the subqueues by subqueueName, except those of tenants, which are part of their tenant.
 	subqueues map[string]*subqueue
 	// bundles has the bundles by bundleName.
 	bundles map[string]*bundle
@@ -56,23 +56,23 @@ func (qs *queues) takePending() *semaphore {
 }
 
 // balanceChanged makes the next servePending check the candidates of sem again. Call it after an operator has changed a
-// balance. If that is the balance of a share, first update the share's candidate.
+// balance. If that is the balance of a tenant, first update the tenant's candidate.
 func (qs *queues) balanceChanged(sem *semaphore) {
 	sem.throttled = throttling{}
 	qs.updateReservations(sem)
 	qs.markPending(sem)
 }
 
-// updateCandidateOfBalance is updateCandidate for the share whose balance has this key in the ledger, if that share
+// updateCandidateOfBalance is updateCandidate for the tenant whose balance has this key in the ledger, if that tenant
 // waits.
 func (qs *queues) updateCandidateOfBalance(sem *semaphore, key string) {
-	if sh := sem.tenants.tenantOfBalance(key); sh != nil && sh.waiting() > 0 {
-		qs.updateCandidate(&sh.subqueue)
+	if tn := sem.tenants.tenantOfBalance(key); tn != nil && tn.waiting() > 0 {
+		qs.updateCandidate(&tn.subqueue)
 	}
 }
 
 // reviseBudgets updates what depends on the budgets after they were redefined: the tokens reserved for waiters, the
-// order of the shares, and the balances of the shares.
+// order of the tenants, and the balances of the tenants.
 func (qs *queues) reviseBudgets(sem *semaphore, old *Limits) {
 	l := sem.def.LimitsOrNone()
 	if sem.pausedOrDisabled() || !maps.Equal(l.Budgets, old.Budgets) {
@@ -130,10 +130,10 @@ func (sem *semaphore) predecessor(r *request) *request {
 	if sem.firstCandidate() == r {
 		return nil
 	}
-	sh := sem.tenants.of(r.lease.Permits[0].Tenant)
-	e := sem.tenants.candidateEntry(sh, r)
+	tn := sem.tenants.of(r.lease.Permits[0].Tenant)
+	e := sem.tenants.candidateEntry(tn, r)
 	if sem.tenants.budgetShort {
-		e.rank = r.waiter.passedAt.lower(sem.tenants.startTag(sh))
+		e.rank = r.waiter.passedAt.lower(sem.tenants.startTag(tn))
 	}
 	if first := sem.candidatesInTurn().firstInTheWay(sem, outOfTurnFirst(e), sem.added.constraintsOf(r)); first != r {
 		return first

@@ -13,8 +13,8 @@ import (
 // This file counts where a waiter stands, and schedules the passes that look for changed positions and causes.
 // state_position.go runs those passes, and tells the waiters.
 
-// position is how many waiters are before a request. ahead counts the waiters of its own share (tenant), and total
-// counts the waiters of all shares. Without shares the two are equal.
+// position is how many waiters are before a request. ahead counts the waiters of its own tenant, and total
+// counts the waiters of all tenants. Without tenants the two are equal.
 type position struct{ ahead, total int }
 
 // isOutdatedBy reports whether one of the numbers has moved by a tenth, in either direction.
@@ -32,7 +32,7 @@ func (sem *semaphore) positionOf(r *request) position {
 	return position{ahead, countBefore(sem.queue.present, r.waiter.entry)}
 }
 
-// ahead counts the waiters before r. If the semaphore has shares, it counts only within the share of r.
+// ahead counts the waiters before r. If the semaphore has tenants, it counts only within the tenant of r.
 func (sem *semaphore) ahead(r *request) (n int) {
 	if sem.tenants == nil {
 		return countBefore(sem.queue.present, r.waiter.entry)
@@ -129,7 +129,7 @@ func (sem *semaphore) countPassed(r *request) position {
 	switch {
 	case sem.tenants == nil:
 		return position{total, total}
-	case r.state == stateDeferred: // r waits for revoked leases, outside the subqueue of its share.
+	case r.state == stateDeferred: // r waits for revoked leases, outside the subqueue of its tenant.
 		return position{sem.ahead(r), total}
 	}
 	return position{r.waiter.subqueue.tenant.passed.next(sem.positionsSentAt), total}

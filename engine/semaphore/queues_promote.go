@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// An operator can promote a waiter, which puts it before all priorities and shares. That changes only its position in
+// An operator can promote a waiter, which puts it before all priorities and tenants. That changes only its position in
 // the queues. Its arrival stays, so its measured wait stays true.
 //
 // Queues are not stored, and clients know nothing of a promotion. So the record of the request's first semaphore keeps

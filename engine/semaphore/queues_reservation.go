@@ -21,7 +21,7 @@ import (
 //     If an operator has promoted it, it reserves sooner and more (promotedReservations).
 //  3. Of the reservations of one resource, only the oldest is in force, and only against younger requests. A priority
 //     counts as age. So the oldest request waits for no reservation, and there is no deadlock (priorReserver).
-//  4. Shares (tenants) take turns whatever the age of their requests. So there, a reservation of what all shares have
+//  4. Tenants take turns whatever the age of their requests. So there, a reservation of what all tenants have
 //     in common is in force against older requests too, unless those are promoted (priorReserver). Meanwhile only a
 //     request with an earlier turn may reserve the same resource (reservedInEarlierTurn).
 //  5. A request that waits for a refill or a backoff reserves no permits, which would only idle
@@ -52,12 +52,12 @@ import (
 // tokens, and refills in 10 s. For 50 s the job reserves nothing, and others use B freely. Then it reserves 80 tokens
 // of B. A later request that costs 20 is granted if B is full. One that costs 30 waits until the job has been served.
 //
-// Shares (rules 2 and 4). The tenants acme and beta share 4 permits. It is the turn of acme, whose request wants 3
+// Tenants (rules 2 and 4). The tenants acme and beta share 4 permits. It is the turn of acme, whose request wants 3
 // permits, but only 2 are free when its second wait ends. The request reserves 3 permits until its next call. A request
 // of beta for 1 permit waits, even if it is older. If acme also has a budget of its own, the reservation of that budget
 // holds back only the younger requests of acme.
 
-// resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a share.
+// resource is a part of a semaphore that can be reserved: its permits or one of its budgets, or those of a tenant.
 type resource struct {
 	kind           resourceKind
 	budget, tenant string
@@ -67,9 +67,9 @@ type resourceKind uint8
 
 const (
 	resourcePermits       resourceKind = iota // the semaphore's permits
-	resourceBudget                            // a budget that is common to all shares
-	resourceTenantBudget                      // a budget of one share
-	resourceTenantPermits                     // the room under the cap of one share
+	resourceBudget                            // a budget that is common to all tenants
+	resourceTenantBudget                      // a budget of one tenant
+	resourceTenantPermits                     // the room under the cap of one tenant
 	resourceAddedPermits                      // the permits under an added limit
 )
 
@@ -127,7 +127,7 @@ func (sem *semaphore) priorReserver(res resource, r *request) *request {
 	if reservers == nil || sem.observeOnlyFor(r) {
 		return nil
 	}
-	// The share that has reserved a common resource was next in turn, so the age of r does not matter.
+	// The tenant that has reserved a common resource was next in turn, so the age of r does not matter.
 	common := res.isOfPermits() || res.kind == resourceBudget
 	if sem.tenants != nil && common && !r.promoted() {
 		if first, _ := reservers.Min(); first.r != r {
@@ -191,7 +191,7 @@ func (qs *queues) mayReservePermits(sem *semaphore, r *request) bool {
 
 // payableAt returns when balance can pay the cost of r and still cover what is reserved for another request. If r costs
 // 30 and 50 are reserved, that is when the bucket has 80. short is the bucket that takes the longest, if any. res says
-// whose balance it is, the semaphore's or a share's, and needs no budget name.
+// whose balance it is, the semaphore's or a tenant's, and needs no budget name.
 //
 // The time is Never only if the cost of r and a firm reservation together exceed the burst. A refill that takes longer
 // than a Duration can express ends just before Never.
@@ -372,7 +372,7 @@ func (sem *semaphore) appendCostReservations(
 // second timeout shows that the caller comes back. Clients send a key even if they will not ask again, and each of
 // those requests would otherwise hold up the queue for the duration PlaceKept.
 //
-// r reserves the budgets of its share, and the common resources only if it is the first candidate, or would be
+// r reserves the budgets of its tenant, and the common resources only if it is the first candidate, or would be
 // recalled while its place is kept (queues_tenant_step_aside.go). A request for one permit of one semaphore reserves no
 // permit, since the next one that gets free is enough for it.
 func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation) {
@@ -405,7 +405,7 @@ func (qs *queues) reservationsAtTimeout(r *request) (reservations []reservation)
 	})
 }
 
-// reservedInEarlierTurn reports whether res is common to all shares, and is reserved for a request whose saved turn
+// reservedInEarlierTurn reports whether res is common to all tenants, and is reserved for a request whose saved turn
 // comes before that of r (rule 4). If r reserved it too, two callers that sleep between their calls would each find it
 // reserved for the other, forever.
 func (sem *semaphore) reservedInEarlierTurn(res reservation, r *request) bool {
@@ -416,7 +416,7 @@ func (sem *semaphore) reservedInEarlierTurn(res reservation, r *request) bool {
 	if other == nil {
 		return false
 	}
-	if other.waiter.turn == r.waiter.turn { // Both requests belong to the same share.
+	if other.waiter.turn == r.waiter.turn { // Both requests belong to the same tenant.
 		return other.waiter.before(r.waiter.entry)
 	}
 	return other.waiter.turn.before(r.waiter.turn)
@@ -437,13 +437,13 @@ func (qs *queues) reserveForPromoted(sem *semaphore) {
 // promotedReservations returns what is reserved for the promoted request r between two of its calls. An operator has
 // decided that r matters more than an idle permit, so r reserves more than rule 2 says. It reserves after its
 // first timeout already, it reserves even a single permit, and its reservations of budgets are firm. It also reserves
-// room under its share's cap, or the other waiters of that share would pass it.
+// room under its tenant's cap, or the other waiters of that tenant would pass it.
 //
 // r reserves permits only if budgets and backoff let it be served while its place is kept. That holds for a rate that
 // refills in 5 s, but not for a quota that is hours away. r then reserves the permits at once, or a request that costs
 // nothing could take them just before the refill.
 //
-// If its own share is at its cap, or cannot pay while the place is kept, r reserves only within that share.
+// If its own tenant is at its cap, or cannot pay while the place is kept, r reserves only within that tenant.
 func (qs *queues) promotedReservations(r *request) (reservations []reservation) {
 	deferred := r.waiter.supersedesHolders && r.group.revoked.Len() > 0
 	if deferred {
@@ -474,7 +474,7 @@ func (qs *queues) promotedReservations(r *request) (reservations []reservation) 
 	return reservations
 }
 
-// tenantBudgetReservations returns a reservation for each budget of the share of r.
+// tenantBudgetReservations returns a reservation for each budget of the tenant of r.
 func (qs *queues) tenantBudgetReservations(sem *semaphore, r *request, firm bool) (reservations []reservation) {
 	tenant := r.permits(sem).Tenant
 	for b := range qs.budgets.tenantBalance(sem, tenant).Buckets {
@@ -525,7 +525,7 @@ func (qs *queues) reviseReservations(sem *semaphore) {
 		qs.reserve(e.r)
 		return true
 	})
-	if sem.tenants != nil { // A request for a semaphore with shares names no other semaphore.
+	if sem.tenants != nil { // A request for a semaphore with tenants names no other semaphore.
 		return
 	}
 	for _, sub := range sem.queue.subqueues.Values() {

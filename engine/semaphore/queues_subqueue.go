@@ -15,25 +15,27 @@ import (
 // is a candidate at licence, and the head of "db" is the only candidate at db. Many similar subqueues can form a
 // bundle, which has one candidate for all of them.
 //
-// Two more things split waiters into subqueues. A semaphore with Definition.ShareBy has a share for each tenant, and
-// each share has its own. And a limit or a rate that requests have added to an operator's definition holds back
-// only the waiters that name such a thing. Those are a waiter's constraints (queues_named.go). Waiters with different
-// constraints are in different subqueues.
+// Two more things split waiters into subqueues. A semaphore with Definition.ShareBy has subqueues for each tenant. And
+// a limit or a rate that requests have added to an operator's definition holds back only the waiters that name such a
+// thing. Those are a waiter's constraints (queues_named.go). Waiters with different constraints are in different
+// subqueues.
 
-// subqueue has waiters that are served strictly in order. They have the same constraints, and the same share or semaphores.
+// subqueue has waiters that are served strictly in order. They have the same constraints, and the same tenant or
+// semaphores.
 type subqueue struct {
 	// requestSet has the waiters, by waiter.entry.
 	requestSet
-	// name is the subqueue's key in queue.subqueues, and without a share also in queues.subqueues.
+	// name is the subqueue's key in queue.subqueues, and without a tenant also in queues.subqueues.
 	name string
 	// total is what the waiters ask for together, which forecasts need.
 	total total
 	// tenant is nil without ShareBy.
 	tenant *tenant
-	// constraints and byTag are set only with a share. byTag is the entry of the candidate in shares.byTag.
+	// constraints and byTag are set only with a tenant. byTag is the entry of the candidate in tenantSet.byTag.
 	constraints constraints
 	byTag       entry
-	// behind is an earlier waiter of the same share that keeps the head from being a candidate. See waitBehindOwnTenant.
+	// behind is an earlier waiter of the same tenant that keeps the head from being a candidate. See
+	// waitBehindOwnTenant.
 	behind *request
 	// candidate is zero while the subqueue is empty or in a bundle, or while refreshTenant holds its head back.
 	candidate candidate
@@ -70,13 +72,13 @@ func (qs *queues) subqueueOf(r *request) *subqueue {
 
 // openSubqueue returns the subqueue for r, and creates it if there is none.
 func (qs *queues) openSubqueue(r *request) *subqueue {
-	if tenants := r.semaphores[0].tenants; tenants != nil { // A request for a semaphore with shares names no other.
-		sh, b := tenants.open(r.lease.Permits[0].Tenant), tenants.sem.added.constraintsOf(r)
-		if sh.subqueueFor(b) == nil {
-			name := sh.subqueue.name + b.suffix()
-			sh.bound = append(sh.bound, &subqueue{requestSet: newRequestSet(), name: name, tenant: sh, constraints: b})
+	if tenants := r.semaphores[0].tenants; tenants != nil { // A request for a semaphore with tenants names no other.
+		tn, b := tenants.open(r.lease.Permits[0].Tenant), tenants.sem.added.constraintsOf(r)
+		if tn.subqueueFor(b) == nil {
+			name := tn.subqueue.name + b.suffix()
+			tn.bound = append(tn.bound, &subqueue{requestSet: newRequestSet(), name: name, tenant: tn, constraints: b})
 		}
-		return sh.subqueueFor(b)
+		return tn.subqueueFor(b)
 	}
 	name := subqueueName(r.lease.semaphoreNames()) + r.constraintsSuffix()
 	if qs.subqueues[name] == nil {
@@ -122,7 +124,7 @@ func (qs *queues) leaveSubqueue(r *request) {
 }
 
 // updateCandidate makes the head of a subqueue a candidate at the semaphore that it waits for, by itself or through a
-// bundle. Call it after any change of the subqueue or its share.
+// bundle. Call it after any change of the subqueue or its tenant.
 func (qs *queues) updateCandidate(sub *subqueue) {
 	if sub.tenant != nil {
 		qs.refreshTenant(sub.tenant)

@@ -12,28 +12,28 @@ import (
 	"github.com/permitd/permitd/engine/internal/holdtime"
 )
 
-// With one queue, a tenant that submits 1,000 jobs makes everybody else wait. So with ShareBy each tenant has a share
-// with a subqueue of its own, and the share with the fewest permits is next. If acme holds 3 permits, and beta and
+// With one queue, a tenant that submits 1,000 jobs makes everybody else wait. So with ShareBy each tenant has a
+// subqueue of its own, and the tenant with the fewest permits is next. If acme holds 3 permits, and beta and
 // gamma hold 1 each, beta or gamma is next.
 //
-// Such a tie goes round robin. A share draws a new turn when it begins to wait and with each grant, and the lowest turn
-// is first. Only the first waiter of a share competes with other shares. It is called the share's candidate, and
-// candidateEntry sorts it by both rules.
+// Such a tie goes round robin. A tenant draws a new turn when it begins to wait and with each grant, and the lowest
+// turn is first. Only the first waiter of a tenant competes with other tenants. It is called the tenant's candidate,
+// and candidateEntry sorts it by both rules.
 //
-// While a budget is short, shares are ordered by their tags instead of their permits. A tag measures a share's past
-// use, and a new share starts at a tag that is called the virtual time (queues_tenant_tags.go).
+// While a budget is short, tenants are ordered by their tags instead of their permits. A tag measures a tenant's past
+// use, and a new tenant starts at a tag that is called the virtual time (queues_tenant_tags.go).
 
-// tenantSet divides a semaphore with ShareBy among its users or tenants.
+// tenantSet divides a semaphore with ShareBy among its tenants.
 type tenantSet struct {
 	sem    *semaphore
 	byName map[string]*tenant
 	// byHash has those of byName whose names are stored as a hash, by storedTenantName. An operator may know only that.
 	byHash map[string]*tenant
-	// active has the shares that wait or have permits, the busiest first.
+	// active has the tenants that wait or have permits, the busiest first.
 	active *btree.BTreeG[*tenant]
-	// idle has the other shares, by tag. They are kept only while their tags are ahead of the virtual time.
+	// idle has the other tenants, by tag. They are kept only while their tags are ahead of the virtual time.
 	idle *btree.BTreeG[*tenant]
-	// long counts the requests of each share that have waited for ReturnMax (4 s) or more. A new leader gives such
+	// long counts the requests of each tenant that have waited for ReturnMax (4 s) or more. A new leader gives such
 	// requests that much time to reconnect (queues_failover.go).
 	long map[string]int
 
@@ -44,7 +44,7 @@ type tenantSet struct {
 	tags
 }
 
-// turn orders shares that are otherwise equal, by its time and then by its sequence.
+// turn orders tenants that are otherwise equal, by its time and then by its sequence.
 type turn struct {
 	at       time.Duration
 	sequence int64
@@ -52,44 +52,44 @@ type turn struct {
 
 func (t turn) before(u turn) bool { return t.at < u.at || (t.at == u.at && t.sequence < u.sequence) }
 
-// tenant is the permits and the requests of one user or tenant.
+// tenant is the permits and the requests of one tenant.
 type tenant struct {
 	tenants *tenantSet
 	name    string
-	// permits counts the share's permits that are held, or released but still blocked by MinHold.
+	// permits counts the tenant's permits that are held, or released but still blocked by MinHold.
 	permits int
-	// subqueue has the waiters that no addition binds, and bound has a subqueue for each other set of constraints that has
-	// occurred (queues_named.go).
+	// subqueue has the waiters that no addition binds, and bound has a subqueue for each other set of constraints that
+	// has occurred (queues_named.go).
 	subqueue subqueue
 	bound    []*subqueue
-	// turn breaks ties between shares. The lowest is first.
+	// turn breaks ties between tenants. The lowest is first.
 	turn turn
-	// tag measures how much the share has used while a budget was short, in seconds. See queues_tenant_tags.go.
+	// tag measures how much the tenant has used while a budget was short, in seconds. See queues_tenant_tags.go.
 	tag       float64
 	holdTimes holdtime.Stats
-	// passed counts the share's waiters for a positionUpdate.
+	// passed counts the tenant's waiters for a positionUpdate.
 	passed tally
-	// selfBlocked says that the share's own cap or budgets keep its first requests from being served within ReturnMax.
+	// selfBlocked says that the tenant's own cap or budgets keep its first requests from being served within ReturnMax.
 	selfBlocked bool
-	// payable fires when the share's own budgets can pay its first request.
+	// payable fires when the tenant's own budgets can pay its first request.
 	payable alarm
-	// holders is the share's part of semaphore.holders.
+	// holders is the tenant's part of semaphore.holders.
 	holders btree.Map[int64, *request]
 	// endedBelow is a fence below which all leases in holders have ended. See forecaster.heldBy.
 	endedBelow int64
 
-	// indexed has the sort keys with which the share is in shares.active and idle. Deleting it there needs them.
+	// indexed has the sort keys with which the tenant is in tenantSet.active and idle. Deleting it there needs them.
 	indexed struct {
 		waiting, permits int
 		tag              float64
 	}
 }
 
-// idleTenantsMax bounds shares.idle. Beyond it, the idle share with the lowest tag is forgotten, and the virtual time
-// advances to that tag. So an endless stream of new shares cannot starve the shares with higher tags.
+// idleTenantsMax bounds tenantSet.idle. Beyond it, the idle tenant with the lowest tag is forgotten, and the virtual
+// time advances to that tag. So an endless stream of new tenants cannot starve the tenants with higher tags.
 const idleTenantsMax = 1000
 
-// attributesKept is the most bytes of attributes that a lease keeps. The attributes assign the lease to a share if
+// attributesKept is the most bytes of attributes that a lease keeps. The attributes assign the lease to a tenant if
 // ShareBy changes while the lease is held.
 const attributesKept = 512
 
@@ -117,7 +117,7 @@ func newTenantSet(sem *semaphore) *tenantSet {
 	}
 }
 
-// tenantName returns the share that a request belongs to.
+// tenantName returns the tenant that a request belongs to.
 func tenantName(d *Definition, holder *Holder, attributes map[string]string) string {
 	switch d.ShareBy {
 	case "":
@@ -128,7 +128,7 @@ func tenantName(d *Definition, holder *Holder, attributes map[string]string) str
 	return attributes[d.ShareBy]
 }
 
-// tenantRoom returns how many more permits a share may have.
+// tenantRoom returns how many more permits a tenant may have.
 func (sem *semaphore) tenantRoom(name string) int {
 	if most := sem.def.CapOf(name); most > 0 {
 		return most - sem.tenants.of(name).permits
@@ -148,100 +148,101 @@ func keptAttributes(attributes map[string]string) map[string]string {
 	return attributes
 }
 
-// noTenant is an empty share, which stands in for any share that is not in shares.byName. It is never changed.
+// noTenant is an empty tenant, which stands in for any tenant that is not in tenantSet.byName. It is never changed.
 var noTenant = &tenant{subqueue: subqueue{requestSet: newRequestSet()}}
 
-// of returns the share with this name, or noTenant if there is none. The caller must not change the result.
-func (ss *tenantSet) of(name string) *tenant { return cmp.Or(ss.byName[name], noTenant) }
+// of returns the tenant with this name, or noTenant if there is none. The caller must not change the result.
+func (ts *tenantSet) of(name string) *tenant { return cmp.Or(ts.byName[name], noTenant) }
 
-// open returns a share for changing, and creates it if there is none. Call updateCandidate with its subqueue
+// open returns a tenant for changing, and creates it if there is none. Call updateCandidate with its subqueue
 // afterwards.
-func (ss *tenantSet) open(name string) *tenant {
-	sh := ss.byName[name]
-	if sh == nil {
-		sh = &tenant{tenants: ss, name: name}
+func (ts *tenantSet) open(name string) *tenant {
+	tn := ts.byName[name]
+	if tn == nil {
+		tn = &tenant{tenants: ts, name: name}
 		stored := storedTenantName(name)
-		sh.subqueue = subqueue{requestSet: newRequestSet(), name: stored, tenant: sh}
-		ss.byName[name] = sh
+		tn.subqueue = subqueue{requestSet: newRequestSet(), name: stored, tenant: tn}
+		ts.byName[name] = tn
 		if stored != name {
-			ss.byHash[stored] = sh
+			ts.byHash[stored] = tn
 		}
 	}
-	return sh
+	return tn
 }
 
-// subqueues yields the subqueues of sh, which may be empty.
-func (sh *tenant) subqueues(yield func(*subqueue) bool) {
-	more := yield(&sh.subqueue)
-	for _, sub := range sh.bound {
+// subqueues yields the subqueues of tn, which may be empty.
+func (tn *tenant) subqueues(yield func(*subqueue) bool) {
+	more := yield(&tn.subqueue)
+	for _, sub := range tn.bound {
 		more = more && yield(sub)
 	}
 }
 
-// subqueueFor returns the subqueue of sh for the waiters with these constraints, or nil if there is none.
-func (sh *tenant) subqueueFor(b constraints) *subqueue {
-	for sub := range sh.subqueues {
-		if sub.constraints == b {
+// subqueueFor returns the subqueue of tn for the waiters with these constraints, or nil if there is none.
+func (tn *tenant) subqueueFor(c constraints) *subqueue {
+	for sub := range tn.subqueues {
+		if sub.constraints == c {
 			return sub
 		}
 	}
 	return nil
 }
 
-// waiting returns how many requests wait in the subqueues of sh.
-func (sh *tenant) waiting() (n int) {
-	for sub := range sh.subqueues {
+// waiting returns how many requests wait in the subqueues of tn.
+func (tn *tenant) waiting() (n int) {
+	for sub := range tn.subqueues {
 		n += sub.Len()
 	}
 	return n
 }
 
 // forget undoes open.
-func (ss *tenantSet) forget(sh *tenant) {
-	delete(ss.byName, sh.name)
-	delete(ss.byHash, storedTenantName(sh.name))
+func (ts *tenantSet) forget(tn *tenant) {
+	delete(ts.byName, tn.name)
+	delete(ts.byHash, storedTenantName(tn.name))
 }
 
-// tenantOfBalance returns the share whose balance has this key in the ledger, or nil if that share is not open. ss may
-// be nil.
-func (ss *tenantSet) tenantOfBalance(key string) *tenant {
-	if ss == nil {
+// tenantOfBalance returns the tenant whose balance has this key in the ledger, or nil if that tenant is not open. ts
+// may be nil.
+func (ts *tenantSet) tenantOfBalance(key string) *tenant {
+	if ts == nil {
 		return nil
 	}
 	_, stored, _ := strings.Cut(key, tenantSeparator)
-	return cmp.Or(ss.byHash[stored], ss.byName[stored])
+	return cmp.Or(ts.byHash[stored], ts.byName[stored])
 }
 
-// count returns how many shares wait or have permits. ss may be nil.
-func (ss *tenantSet) count() int {
-	if ss == nil {
+// count returns how many tenants wait or have permits. ts may be nil.
+func (ts *tenantSet) count() int {
+	if ts == nil {
 		return 0
 	}
-	return ss.active.Len()
+	return ts.active.Len()
 }
 
-// hasCommonBudgets reports whether the semaphore has budgets that all shares use together. Only then are tags needed.
-func (ss *tenantSet) hasCommonBudgets() bool { return len(ss.sem.def.LimitsOrNone().Budgets) > 0 }
+// hasCommonBudgets reports whether the semaphore has budgets that all tenants use together. Only then are tags needed.
+func (ts *tenantSet) hasCommonBudgets() bool { return len(ts.sem.def.LimitsOrNone().Budgets) > 0 }
 
-// candidateEntry returns the sort key that r has in queue.candidates as the first waiter of sh, which may be noTenant.
-// Shares are ordered by their permits, and then by their turns.
+// candidateEntry returns the sort key that r has in queue.candidates as the first waiter of tn, which may be noTenant.
+// Tenants are ordered by their permits, and then by their turns.
 //
 // semaphore.predecessor also calls this for requests that are not queued yet. So it must change nothing, and must give
-// all requests of a waiting share the same position.
-func (ss *tenantSet) candidateEntry(sh *tenant, r *request) entry {
-	return sh.entryAt(ss.turnOf(sh, r), r)
+// all requests of a waiting tenant the same position.
+func (ts *tenantSet) candidateEntry(tn *tenant, r *request) entry {
+	return tn.entryAt(ts.turnOf(tn, r), r)
 }
 
 // entryAt is candidateEntry for a known turn.
-func (sh *tenant) entryAt(t turn, r *request) entry {
+func (tn *tenant) entryAt(t turn, r *request) entry {
 	if kept := r.waiter.passedAt; kept != nil {
 		return entry{at: kept.turn.at, sequence: kept.turn.sequence, r: r}
 	}
-	return entry{rank: float64(sh.permits), at: t.at, sequence: t.sequence, r: r}
+	return entry{rank: float64(tn.permits), at: t.at, sequence: t.sequence, r: r}
 }
 
-// outOfTurnFirst adjusts e, the sort key with which the first waiter of a share competes against other shares. Promoted
-// waiters come before all shares, and then those that have stepped aside. Any other key is returned unchanged.
+// outOfTurnFirst adjusts e, the sort key with which the first waiter of a tenant competes against other tenants.
+// Promoted waiters come before all tenants, and then those that have stepped aside. Any other key is returned
+// unchanged.
 func outOfTurnFirst(e entry) entry {
 	switch {
 	case e.r.promoted():
@@ -253,83 +254,83 @@ func outOfTurnFirst(e entry) entry {
 	return e
 }
 
-// turnOf returns the turn of sh, whose first waiter is r. A share that already waits keeps its turn. Otherwise the turn
-// is the arrival of r, or the share's last grant if that was later. So a new request goes to the back, and a request
-// that returns after a reconnect or a failover has its old place, unless its share was served meanwhile.
-func (ss *tenantSet) turnOf(sh *tenant, r *request) turn {
-	next := ss.latest.sequence + 1
+// turnOf returns the turn of tn, whose first waiter is r. A tenant that already waits keeps its turn. Otherwise the
+// turn is the arrival of r, or the tenant's last grant if that was later. So a new request goes to the back, and a
+// request that returns after a reconnect or a failover has its old place, unless its tenant was served meanwhile.
+func (ts *tenantSet) turnOf(tn *tenant, r *request) turn {
+	next := ts.latest.sequence + 1
 	switch {
-	case sh.indexed.waiting > 0:
-		return sh.turn
+	case tn.indexed.waiting > 0:
+		return tn.turn
 	case r.waiter.timedOutBefore:
-		// r waits in short calls. It gets the turn that it saved at its timeout, or else goes behind all other shares.
-		// If its arrival counted, a share with many such old requests would always be first.
-		return cmp.Or(ss.savedTurn(r), turn{ss.latest.at, next})
+		// r waits in short calls. It gets the turn that it saved at its timeout, or else goes behind all other tenants.
+		// If its arrival counted, a tenant with many such old requests would always be first.
+		return cmp.Or(ts.savedTurn(r), turn{ts.latest.at, next})
 	}
-	lastGrant := ss.sem.queue.lastGrants[r.lease.Permits[0].Tenant]
+	lastGrant := ts.sem.queue.lastGrants[r.lease.Permits[0].Tenant]
 	return turn{at: max(r.arrival, lastGrant), sequence: next}
 }
 
 // savedTurn returns the turn that r saved at a timeout. Several requests can save the same turn, but only one may use
-// it. So the result is zero if the share of r has been served since.
-func (ss *tenantSet) savedTurn(r *request) turn {
-	if ss.sem.queue.lastGrants[r.lease.Permits[0].Tenant] > r.waiter.turn.at {
+// it. So the result is zero if the tenant of r has been served since.
+func (ts *tenantSet) savedTurn(r *request) turn {
+	if ts.sem.queue.lastGrants[r.lease.Permits[0].Tenant] > r.waiter.turn.at {
 		return turn{}
 	}
 	return r.waiter.turn
 }
 
-// refreshTenant is updateCandidate for a share. It brings the share's turn, alarm, indexes and candidates up to date.
-func (qs *queues) refreshTenant(sh *tenant) {
-	ss := sh.tenants
-	qs.stopAlarm(&sh.payable)
+// refreshTenant is updateCandidate for a tenant. It brings the tenant's turn, alarm, indexes and candidates up to date.
+func (qs *queues) refreshTenant(tn *tenant) {
+	ts := tn.tenants
+	qs.stopAlarm(&tn.payable)
 	var heads entriesByConstraints
-	selfBlocked := sh.waiting() > 0
-	for sub := range sh.subqueues {
+	selfBlocked := tn.waiting() > 0
+	for sub := range tn.subqueues {
 		if head, ok := sub.Min(); ok {
-			selfBlocked = selfBlocked && qs.tenantBlocks(ss.sem, head.r)
-			heads[sub.constraints] = qs.refreshHead(sh, head.r)
+			selfBlocked = selfBlocked && qs.tenantBlocks(ts.sem, head.r)
+			heads[sub.constraints] = qs.refreshHead(tn, head.r)
 			if kept := head.r.waiter.passedAt; kept != nil && heads[sub.constraints].r == nil {
 				kept.wasHeldBack = true
 			}
 		}
 	}
-	if sh.bound != nil {
-		sh.dropHeadsBehind(&heads)
+	if tn.bound != nil {
+		tn.dropHeadsBehind(&heads)
 	}
-	qs.setSelfBlocked(sh, selfBlocked)
-	if ss.hasCommonBudgets() {
-		ss.reindexByTag(sh, &heads)
+	qs.setSelfBlocked(tn, selfBlocked)
+	if ts.hasCommonBudgets() {
+		ts.reindexByTag(tn, &heads)
 	}
-	ss.reindex(sh)
-	for sub := range sh.subqueues {
+	ts.reindex(tn)
+	for sub := range tn.subqueues {
 		qs.setCandidate(&sub.candidate, heads[sub.constraints])
 	}
 }
 
 // refreshHead is the part of refreshTenant for the first waiter of a subqueue, and returns its entry as a candidate. A
-// waiter that is at its share's cap, that the share's own budgets cannot pay, or that stands aside gets the zero entry:
-// it is no candidate, and so holds up no other share.
-func (qs *queues) refreshHead(sh *tenant, head *request) entry {
-	ss := sh.tenants
-	sh.turn = ss.turnOf(sh, head)
-	ss.latest = turn{max(ss.latest.at, sh.turn.at), max(ss.latest.sequence, sh.turn.sequence)}
-	ss.sem.queue.settleOwedTurn(head)
-	ready, _ := qs.tenantBudgetsReadyAt(ss.sem, head)
+// waiter that is at its tenant's cap, that the tenant's own budgets cannot pay, or that stands aside gets the zero
+// entry: it is no candidate, and so holds up no other tenant.
+func (qs *queues) refreshHead(tn *tenant, head *request) entry {
+	ts := tn.tenants
+	tn.turn = ts.turnOf(tn, head)
+	ts.latest = turn{max(ts.latest.at, tn.turn.at), max(ts.latest.sequence, tn.turn.sequence)}
+	ts.sem.queue.settleOwedTurn(head)
+	ready, _ := qs.tenantBudgetsReadyAt(ts.sem, head)
 	if ready > qs.now {
-		sh.payable.fire = func() { qs.updateCandidate(&sh.subqueue) }
-		qs.setAlarm(&sh.payable, ready)
+		tn.payable.fire = func() { qs.updateCandidate(&tn.subqueue) }
+		qs.setAlarm(&tn.payable, ready)
 	}
 	if ready > qs.now+ReturnMax {
-		qs.setAlarm(&sh.payable, ready-ReturnMax) // Then the share is no longer self-blocked.
+		qs.setAlarm(&tn.payable, ready-ReturnMax) // Then the tenant is no longer self-blocked.
 	}
-	if ready > qs.now || ss.sem.exceedsTenantCap(head) || head.waiter.standsAside {
+	if ready > qs.now || ts.sem.exceedsTenantCap(head) || head.waiter.standsAside {
 		return entry{}
 	}
-	return outOfTurnFirst(sh.entryAt(sh.turn, head))
+	return outOfTurnFirst(tn.entryAt(tn.turn, head))
 }
 
-// updateTenantCandidates is updateCandidate for every share that has waiters.
+// updateTenantCandidates is updateCandidate for every tenant that has waiters.
 func (qs *queues) updateTenantCandidates(sem *semaphore) {
 	if sem.tenants != nil {
 		for _, sub := range sem.queue.subqueues.Values() {
@@ -338,56 +339,56 @@ func (qs *queues) updateTenantCandidates(sem *semaphore) {
 	}
 }
 
-// reindex sorts a share into the active or the idle ones, or forgets it. It also forgets the idle shares whose tags no
-// longer matter.
-func (ss *tenantSet) reindex(sh *tenant) {
-	ss.active.Delete(sh)
-	ss.idle.Delete(sh)
-	sh.indexed.waiting = sh.waiting()
-	sh.indexed.permits = sh.permits
-	sh.indexed.tag = sh.tag
+// reindex sorts a tenant into the active or the idle ones, or forgets it. It also forgets the idle tenants whose tags
+// no longer matter.
+func (ts *tenantSet) reindex(tn *tenant) {
+	ts.active.Delete(tn)
+	ts.idle.Delete(tn)
+	tn.indexed.waiting = tn.waiting()
+	tn.indexed.permits = tn.permits
+	tn.indexed.tag = tn.tag
 	switch {
-	case sh.indexed.waiting > 0 || sh.permits > 0:
-		ss.active.Set(sh)
-	case sh.tag > ss.virtual:
-		ss.idle.Set(sh)
+	case tn.indexed.waiting > 0 || tn.permits > 0:
+		ts.active.Set(tn)
+	case tn.tag > ts.virtual:
+		ts.idle.Set(tn)
 	default:
-		ss.forget(sh)
+		ts.forget(tn)
 	}
 	for {
-		first, ok := ss.idle.Min()
-		droppable := ok && (first.tag <= ss.virtual || ss.idle.Len() > idleTenantsMax)
+		first, ok := ts.idle.Min()
+		droppable := ok && (first.tag <= ts.virtual || ts.idle.Len() > idleTenantsMax)
 		if !droppable {
 			break
 		}
-		ss.virtual = max(ss.virtual, first.tag)
-		ss.idle.Delete(first)
-		ss.forget(first)
+		ts.virtual = max(ts.virtual, first.tag)
+		ts.idle.Delete(first)
+		ts.forget(first)
 	}
 }
 
-// countTenantGrant counts a grant for its share, which then comes last among shares with as many permits.
+// countTenantGrant counts a grant for its tenant, which then comes last among tenants with as many permits.
 func (qs *queues) countTenantGrant(sem *semaphore, r *request, p *Permits) {
-	ss := sem.tenants
-	if ss == nil {
+	ts := sem.tenants
+	if ts == nil {
 		return
 	}
-	sh := ss.open(p.Tenant)
-	sh.notePassing(r)
-	r.advancedTenantTag = ss.budgetShort
+	tn := ts.open(p.Tenant)
+	tn.notePassing(r)
+	r.advancedTenantTag = ts.budgetShort
 	if r.advancedTenantTag {
-		ss.advanceTag(sh, p, r.promoted() || r.waiter.passedAt != nil || r.isWeightless())
+		ts.advanceTag(tn, p, r.promoted() || r.waiter.passedAt != nil || r.isWeightless())
 	}
-	ss.latest = turn{qs.now, ss.latest.sequence + 1}
-	sh.turn = ss.latest
+	ts.latest = turn{qs.now, ts.latest.sequence + 1}
+	tn.turn = ts.latest
 	sem.queue.noteGrant(p.Tenant, qs.now, r.isOwedTurn())
 	qs.addTenantPermits(sem, r, p.Weight)
-	qs.creditPassed(ss)
+	qs.creditPassed(ts)
 }
 
-// noteGrant records when a share was last served. To bound the memory, lastGrants is cleared once its entries outnumber
-// the waiters by more than idleTenantsMax. At worst, a request that then returns with an old arrival gains its share one
-// early turn. wasOwed says that the granted request had stepped aside.
+// noteGrant records when a tenant was last served. To bound the memory, lastGrants is cleared once its entries
+// outnumber the waiters by more than idleTenantsMax. At worst, a request that then returns with an old arrival gains
+// its tenant one early turn. wasOwed says that the granted request had stepped aside.
 func (q *queue) noteGrant(tenant string, now time.Duration, wasOwed bool) {
 	if q == emptyQueue {
 		return
@@ -402,25 +403,25 @@ func (q *queue) noteGrant(tenant string, now time.Duration, wasOwed bool) {
 	}
 }
 
-// addTenantPermits adds n permits to the share of r, and updates the share's holders. n is negative when permits get
+// addTenantPermits adds n permits to the tenant of r, and updates the tenant's holders. n is negative when permits get
 // free.
 func (qs *queues) addTenantPermits(sem *semaphore, r *request, n int) {
 	if sem.tenants == nil {
 		return
 	}
 	i := slices.Index(r.semaphores, sem)
-	sh := sem.tenants.open(r.lease.Permits[i].Tenant)
-	sh.permits += n
+	tn := sem.tenants.open(r.lease.Permits[i].Tenant)
+	tn.permits += n
 	if n > 0 || r.heldOrCooling(i) > 0 {
-		sh.holders.Set(r.lease.Fence, r)
+		tn.holders.Set(r.lease.Fence, r)
 	} else {
-		sh.holders.Delete(r.lease.Fence)
+		tn.holders.Delete(r.lease.Fence)
 	}
-	qs.updateCandidate(&sh.subqueue)
+	qs.updateCandidate(&tn.subqueue)
 }
 
-// recountTenants rebuilds the shares of sem from its leases. Nobody may be in the queue. If shareByChanged is set, each
-// lease is assigned to its new share, and the balances of the old shares are dropped.
+// recountTenants rebuilds the tenants of sem from its leases. Nobody may be in the queue. If shareByChanged is set,
+// each lease is assigned to its new tenant, and the balances of the old tenants are dropped.
 func (qs *queues) recountTenants(sem *semaphore, shareByChanged bool) {
 	sem.tenants = newTenantSet(sem)
 	if shareByChanged {
@@ -438,10 +439,10 @@ func (qs *queues) recountTenants(sem *semaphore, shareByChanged bool) {
 	}
 }
 
-// waiterToDisplace returns the waiter that has to make room for r in a full queue: the last one of the share with the
-// most waiters. It returns nil without shares, or if the share of r would then have more waiters than that one.
+// waiterToDisplace returns the waiter that has to make room for r in a full queue: the last one of the tenant with the
+// most waiters. It returns nil without tenants, or if the tenant of r would then have more waiters than that one.
 //
-// A fixed part of MaxWaiters for each share would refuse a lone tenant although the queue has room. And if new shares
+// A fixed part of MaxWaiters for each tenant would refuse a lone tenant although the queue has room. And if new tenants
 // could exceed MaxWaiters, the queue would have no bound.
 func (sem *semaphore) waiterToDisplace(r *request) *request {
 	if sem.tenants.count() == 0 {
@@ -460,14 +461,14 @@ func (sem *semaphore) waiterToDisplace(r *request) *request {
 	return last.r
 }
 
-func (ss *tenantSet) status() (list []TenantStatus) {
-	if ss != nil {
-		ss.active.Scan(func(sh *tenant) bool {
+func (ts *tenantSet) status() (list []TenantStatus) {
+	if ts != nil {
+		ts.active.Scan(func(tn *tenant) bool {
 			list = append(list, TenantStatus{
-				Name:    sh.name,
-				Permits: sh.permits,
-				Waiting: sh.waiting(),
-				Max:     ss.sem.def.CapOf(sh.name),
+				Name:    tn.name,
+				Permits: tn.permits,
+				Waiting: tn.waiting(),
+				Max:     ts.sem.def.CapOf(tn.name),
 			})
 			return len(list) < TenantsListed
 		})

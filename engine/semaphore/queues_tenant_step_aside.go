@@ -10,19 +10,19 @@ import (
 // The request whose turn it is usually holds up all others, so that permits or tokens can collect for it. But a
 // calendar quota gains nothing until its reset, and then its rest expires.
 //
-// Say shares (tenants) have a daily quota in common, of which 3,499 are left. It is the turn of acme, whose request
+// Say tenants have a daily quota in common, of which 3,499 are left. It is the turn of acme, whose request
 // costs 3,500. That request steps aside: acme has no candidate, as if it had spent a budget of its own, and the other
-// shares spend the rest. When the quota can pay, at midnight or after a top-up, the request is recalled. It then goes
-// before all other shares, or they could drain the quota again (outOfTurnFirst).
+// tenants spend the rest. When the quota can pay, at midnight or after a top-up, the request is recalled. It then goes
+// before all other tenants, or they could drain the quota again (outOfTurnFirst).
 //
-// Without shares nobody steps aside, because waiters are promised the order of their arrival.
+// Without tenants nobody steps aside, because waiters are promised the order of their arrival.
 
 // asideMax is how many requests of a semaphore can stand aside at once, which bounds the work of recallAside. A further
-// one holds up the shares behind it.
+// one holds up the tenants behind it.
 const asideMax = 100
 
 // strandsQuota reports whether the bucket b is a quota that has tokens left, but too few for the waiter r, and whether
-// r should therefore let other shares of sem pass.
+// r should therefore let other tenants of sem pass.
 func (qs *queues) strandsQuota(sem *semaphore, r *request, b budget.Bucket) bool {
 	if sem.tenants == nil || !b.IsQuota() || r.promoted() || sem.observeOnlyFor(r) {
 		return false
@@ -32,7 +32,7 @@ func (qs *queues) strandsQuota(sem *semaphore, r *request, b budget.Bucket) bool
 }
 
 // shouldStepAside reports whether r, the first candidate of sem, should step aside now. It stays while refunds of the
-// present holders could still pay it, because other shares would spend each refund as it came.
+// present holders could still pay it, because other tenants would spend each refund as it came.
 func (qs *queues) shouldStepAside(sem *semaphore, r *request) bool {
 	for b := range sem.budgets.Buckets {
 		if qs.strandsQuota(sem, r, b) && qs.refundable(sem, b) < float64(b.Cost(r.waiter.cost)-b.Tokens(qs.now)) {
@@ -80,11 +80,11 @@ func (q *queue) endAside(r *request) {
 	q.aside = slices.DeleteFunc(q.aside, func(other *request) bool { return other == r })
 }
 
-// isOwedTurn reports whether r has stepped aside, and so goes before other shares once it is recalled.
+// isOwedTurn reports whether r has stepped aside, and so goes before other tenants once it is recalled.
 func (r *request) isOwedTurn() bool { return r.waiter.steppedAsideAt > 0 }
 
-// settleOwedTurn ends the claim of r to a turn, if another request of its share has used that turn. Requests in short
-// calls can all step aside, one after the other. If each went first, their share could take whole windows for itself.
+// settleOwedTurn ends the claim of r to a turn, if another request of its tenant has used that turn. Requests in short
+// calls can all step aside, one after the other. If each went first, their tenant could take whole windows for itself.
 func (q *queue) settleOwedTurn(r *request) {
 	if r.isOwedTurn() && q.lastOwedGrants[r.lease.Permits[0].Tenant] > r.waiter.steppedAsideAt {
 		r.waiter.steppedAsideAt = 0
@@ -112,8 +112,8 @@ func (qs *queues) forecastRecall(sem *semaphore, r *request) time.Duration {
 	return 0
 }
 
-// goesBefore reports whether head, the first waiter of another share, is served before owed, which is owed its turn.
-func (ss *tenantSet) goesBefore(head, owed *request) bool {
-	keyOf := func(r *request) entry { return outOfTurnFirst(ss.candidateEntry(ss.of(r.permits(ss.sem).Tenant), r)) }
+// goesBefore reports whether head, the first waiter of another tenant, is served before owed, which is owed its turn.
+func (ts *tenantSet) goesBefore(head, owed *request) bool {
+	keyOf := func(r *request) entry { return outOfTurnFirst(ts.candidateEntry(ts.of(r.permits(ts.sem).Tenant), r)) }
 	return keyOf(head).before(keyOf(owed))
 }

@@ -19,7 +19,7 @@ import (
 // asks for one permit of the semaphore api. start keeps a client's workers busy, and submit asks for a number of jobs
 // once. pick draws one of its arguments, and rate(amount, per, burst) defines the budget "tokens".
 
-// drawLimits returns a semaphore with shares, and clients who always have a backlog.
+// drawLimits returns a semaphore with tenants, and clients who always have a backlog.
 func drawLimits(random dice) (Definition, []client) {
 	d := Definition{
 		Limit: 8 + random.IntN(8), ShareBy: "tenant", MinHold: pick(random, 0, 0, 2*time.Second), Limits: &Limits{},
@@ -179,7 +179,7 @@ func simulateFairParts(t *testing.T, random dice) {
 	}
 }
 
-// replaceTenantsBySemaphores removes d's shares. Each client asks for api, a semaphore of its own, and perhaps db.
+// replaceTenantsBySemaphores removes d's tenants. Each client asks for api, a semaphore of its own, and perhaps db.
 func replaceTenantsBySemaphores(random dice, d *Definition, clients []client) {
 	d.ShareBy, d.TenantMax, d.Limits = "", 0, &Limits{Budgets: d.Limits.Budgets}
 	for i, c := range clients {

@@ -9,7 +9,7 @@ import (
 
 // A semaphore's queue answers two questions. Callers and operators ask who waits, and how many are ahead. State.serve
 // asks who is next, and must not walk the waiters to find out. So the queue lists all waiters in order, and also groups
-// them into subqueues, by the semaphores that they want or by their share. Only the head of a subqueue competes for a
+// them into subqueues, by the semaphores that they want or by their tenant. Only the head of a subqueue competes for a
 // grant. It is called a candidate of the semaphore that it waits for.
 //
 // Say a and b wait for db, c waits for db and licence while the licence is taken, and d is between two short calls for
@@ -40,10 +40,10 @@ type waiter struct {
 	lastCause cause
 	// steppedAsideAt is when the request last stepped aside. It is 0 unless the request is owed a turn for that.
 	steppedAsideAt time.Duration
-	// turn saves the share's place in the round robin while the request is between two calls. It is zero until the
-	// request has timed out. See shares.savedTurn.
+	// turn saves the tenant's place in the round robin while the request is between two calls. It is zero until the
+	// request has timed out. See tenantSet.savedTurn.
 	turn turn
-	// passedAt is nil unless a later request of the same share has passed this one.
+	// passedAt is nil unless a later request of the same tenant has passed this one.
 	passedAt *standing
 	// reservations has what is reserved for the request now.
 	reservations []reservation
@@ -140,7 +140,7 @@ type queue struct {
 	subqueues btree.Map[string, *subqueue]
 	// candidates has the heads that wait for this semaphore. See firstCandidate for their order.
 	candidates candidateSet
-	// aside has the requests that let other shares spend the rest of a quota (queues_tenant_step_aside.go).
+	// aside has the requests that let other tenants spend the rest of a quota (queues_tenant_step_aside.go).
 	aside []*request
 
 	// reservations says who has reserved this semaphore's permits and budgets.
@@ -163,9 +163,9 @@ type queue struct {
 	// joint counts the requests that have other names too. See jointGroup.
 	joint map[jointGroup]jointCount
 
-	// lastGrants says when each share was last served while others waited. It outlasts the share, which is forgotten
+	// lastGrants says when each tenant was last served while others waited. It outlasts the tenant, which is forgotten
 	// when it is idle. Otherwise a tenant could come back with the same old place after each release, and always be
-	// first. See shares.turnOf.
+	// first. See tenantSet.turnOf.
 	lastGrants map[string]time.Duration
 	// lastOwedGrants is like lastGrants, but only for requests that had stepped aside. See queue.settleOwedTurn.
 	lastOwedGrants map[string]time.Duration
@@ -233,7 +233,7 @@ type entry struct {
 	at       time.Duration
 	sequence int64
 	r        *request
-	// rank is 0, except for the candidates of shares. See shares.candidateEntry.
+	// rank is 0, except for the candidates of tenants. See tenantSet.candidateEntry.
 	rank float64
 }
 

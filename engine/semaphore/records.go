@@ -20,9 +20,9 @@ import (
 // values that the nodes store, and state_load.go reads them back. Whoever changes a stored field marks its owner dirty,
 // as with markLeaseDirty. Take then encodes each dirty record once, however often it has changed.
 //
-// A record that an earlier release wrote lacks the later fields, so the zero value of each must be safe. Package storage
-// has the history, and says how to add a field. The decoder ignores the case of keys, so a new key must differ from the
-// old ones by more than case.
+// A record that an earlier release wrote lacks the later fields, so the zero value of each must be safe. Package
+// storage has the history, and says how to add a field. The decoder ignores the case of keys, so a new key must differ
+// from the old ones by more than case.
 
 // These are the keys of the records. The queues are not stored (queues_failover.go). Packages tombstone, budget and
 // definition write further records.

@@ -75,7 +75,7 @@ type permitsRecord struct {
 
 	SlotNames []string         `json:"m,omitempty"`
 	Cost      map[string]int64 `json:"o,omitempty"`
-	// Tenant is empty for the first semaphore, whose share is in leaseRecord.Tenant.
+	// Tenant is empty for the first semaphore, whose tenant is in leaseRecord.Tenant.
 	Tenant string     `json:"h,omitempty"`
 	Note   PolicyNote `json:"p,omitzero"`
 

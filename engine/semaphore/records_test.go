@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/permitd/permitd/engine/internal/codec"
+	"github.com/permitd/permitd/engine/internal/slots"
 )
 
 // filled returns a T in which no exported field is zero. All numbers and texts differ, so that swapped fields show too.
@@ -21,8 +22,8 @@ func filled[T any](t *testing.T) *T {
 		switch {
 		case !v.CanSet():
 		case v.Type() == reflect.TypeFor[Slots]():
-			slots, _ := ParseSlots(fmt.Sprint(n))
-			v.Set(reflect.ValueOf(slots))
+			parsed, _ := slots.Parse(fmt.Sprint(n))
+			v.Set(reflect.ValueOf(parsed))
 		case v.CanInt(), v.CanUint(), v.CanFloat():
 			v.Set(reflect.ValueOf(n).Convert(v.Type()))
 		case v.Kind() == reflect.Bool:

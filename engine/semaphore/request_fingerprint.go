@@ -27,12 +27,13 @@ func (a *Acquire) MarkWeighed(sent *Acquire) {
 	a.Weighed = true
 }
 
-// ownFingerprint returns the fingerprint for a request that begins with a. A weighed request lacks SentFingerprint if it
-// has no key, or has passed through a server that does not know that field.
+// ownFingerprint returns the fingerprint for a request that begins with a. A weighed request lacks SentFingerprint if
+// it has no key, or has passed through a server that does not know that field.
 func (a *Acquire) ownFingerprint() uint64 { return a.fingerprint(a.Weighed && a.SentFingerprint == 0) }
 
 // fingerprint hashes the parameters that a retry must repeat. With weighed, it leaves out TTL, priority and cost, which
-// a policy may have changed, and sets weighedBit. Up to release 0.22, each request with a policy was stored in that way.
+// a policy may have changed, and sets weighedBit. Up to release 0.22, each request with a policy was stored in that
+// way.
 //
 // Fingerprints are stored, so the hashed text must never change. It is what encoding/json wrote in storage format 2.
 func (a *Acquire) fingerprint(weighed bool) uint64 {

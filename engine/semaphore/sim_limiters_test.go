@@ -80,8 +80,8 @@ func (m *model) checkWeightlessGrant(r *modelRequest, l Lease) {
 	}
 }
 
-// checkWeightlessRefusal checks that neither the permits nor the queue have caused a refusal. A waiter may have reserved
-// tokens, which the books do not know.
+// checkWeightlessRefusal checks that neither the permits nor the queue have caused a refusal. A waiter may have
+// reserved tokens, which the books do not know.
 func (m *model) checkWeightlessRefusal(r *modelRequest) {
 	b := m.books[r.Wants[0].Semaphore]
 	isPaused := b.closed() || m.quotasHeld || m.now < m.pauseEndFor(r)
@@ -92,8 +92,8 @@ func (m *model) checkWeightlessRefusal(r *modelRequest) {
 	}
 }
 
-// releaseAndReportLater releases a lease with UsedFollows. The report comes within EndedKept, sometimes to a new leader,
-// and must count. A second report must not.
+// releaseAndReportLater releases a lease with UsedFollows. The report comes within EndedKept, sometimes to a new
+// leader, and must count. A second report must not.
 func (g *generator) releaseAndReportLater() {
 	l := g.drawLease()
 	if l == nil {

@@ -213,7 +213,7 @@ func (b *book) define(d Definition, date int64) {
 			name, a := accountName{tenant, budget}, &account{Budget: defined, book: b, payers: map[*modelRequest]bool{}}
 			a.balance = exactly(a.capacity())
 			a.openWindow(date)
-			sameOwner := tenant == "" || d.ShareBy == b.ShareBy // Another ShareBy makes new shares.
+			sameOwner := tenant == "" || d.ShareBy == b.ShareBy // Another ShareBy makes new tenants.
 			if old := b.accounts[name]; old != nil && sameOwner {
 				a.carryOver(old)
 				a.payers = old.payers
@@ -237,8 +237,8 @@ func (b *book) define(d Definition, date int64) {
 	b.doubtDroppablePayers()
 }
 
-// doubtDroppablePayers follows an edit or a refill. If the state has dropped a tenant's full balance, or drops it later,
-// it cannot tell any more whether that balance has paid for an older lease.
+// doubtDroppablePayers follows an edit or a refill. If the state has dropped a tenant's full balance, or drops it
+// later, it cannot tell any more whether that balance has paid for an older lease.
 func (b *book) doubtDroppablePayers() {
 	for name, a := range b.accounts {
 		if name.tenant != "" {

@@ -353,7 +353,7 @@ func (m *model) anyEnforced(r *modelRequest, is func(w Want, b *book) bool) bool
 	return m.anySemaphore(r, func(w Want, b *book) bool { return !b.observes(r) && is(w, b) })
 }
 
-// taken lists the permits of a semaphore that are held or cool. Share is the tenant, whatever the definition says.
+// taken lists the permits of a semaphore that are held or cool. Tenant is set whatever the definition says.
 func (m *model) taken(name string) (list []Permits) {
 	for _, l := range slices.AppendSeq(slices.Clone(m.cooling), maps.Values(m.held)) {
 		for _, p := range l.Permits {
@@ -421,7 +421,7 @@ func (m *model) fits(r *modelRequest) bool {
 	})
 }
 
-// oldest returns the first waiter of semaphores that are open and have no shares, or nil.
+// oldest returns the first waiter of semaphores that are open and have no tenants, or nil.
 func (m *model) oldest() *modelRequest {
 	for _, r := range m.queue() {
 		if !m.anySemaphore(r, func(_ Want, b *book) bool { return b.closed() || b.ShareBy != "" }) {
@@ -594,7 +594,8 @@ func (m *model) checkPermits(b *book, r *modelRequest, p Permits) {
 		m.Fatalf("%v got %+v, want no grant of the closed %+v", r, p, b.Definition)
 	}
 	if all, ofTenant := m.freePermits(b, r.tenant()); p.Weight > min(all, ofTenant) {
-		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant", r, p.Weight, b.name, all, ofTenant)
+		m.Fatalf("%v got %d permits of %s, which has %d free, and %d for the tenant",
+			r, p.Weight, b.name, all, ofTenant)
 	}
 	m.checkSlots(b, r, p)
 }
@@ -679,7 +680,7 @@ func (m *model) checkNothingIdles() {
 	}
 }
 
-// heads returns the first waiter of a semaphore, or that of each share which is not at a limit of its own.
+// heads returns the first waiter of a semaphore, or that of each tenant which is not at a limit of its own.
 func (m *model) heads(b *book) (heads []*modelRequest) {
 	seen := map[string]bool{}
 	for _, r := range m.queue() {
@@ -723,12 +724,12 @@ func (m *model) checkStatus(b *book, sem Semaphore) {
 	}
 	detail := cmp.Or(s.Detail, &Detail{})
 	m.checkBalances(b, "", detail.Budgets)
-	for _, sh := range detail.Tenants {
-		if sh.Permits != taken[sh.Name] {
-			m.Fatalf("%s shows the share %+v, which has %d permits", b.name, sh, taken[sh.Name])
+	for _, tn := range detail.Tenants {
+		if tn.Permits != taken[tn.Name] {
+			m.Fatalf("%s shows the tenant %+v, which has %d permits", b.name, tn, taken[tn.Name])
 		}
-		if sh.Budgets != nil && slices.Contains(tenantNames, sh.Name) {
-			m.checkBalances(b, sh.Name, sh.Budgets.Budgets)
+		if tn.Budgets != nil && slices.Contains(tenantNames, tn.Name) {
+			m.checkBalances(b, tn.Name, tn.Budgets.Budgets)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func TestSimulationOfCollections(t *testing.T) {
 	eachSeed(t, simSeeds.Count, func(t *testing.T, random dice) {
 		for run := range 12 {
 			g := newGenerator(t, random, map[string]bool{
-				"pollers": true, "policies": run%4 > 0, "shares": run%3 == 0, "slots": run%2 == 0,
+				"pollers": true, "policies": run%4 > 0, "tenants": run%3 == 0, "slots": run%2 == 0,
 				"long sweeps": false, "paused": false, "quotas": false, "slow rates": false,
 			})
 			g.runCollections()

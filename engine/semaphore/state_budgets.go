@@ -9,29 +9,29 @@ import (
 	"github.com/permitd/permitd/engine/internal/budget"
 )
 
-// This file sets the calendar of quotas, and lists balances for operators: what each share (tenant) of a semaphore has
-// left, or each semaphore of a template. budgets.ledger keeps the balances of shares, and of idle semaphores that were
+// This file sets the calendar of quotas, and lists balances for operators: what each tenant of a semaphore has
+// left, or each semaphore of a template. budgets.ledger keeps the balances of tenants, and of idle semaphores that were
 // unloaded from memory.
 //
-// A share's name can be any text. A name that is too long or has control characters is stored and listed as its hash.
-// So an operator may also name a share by that hash.
+// A tenant's name can be any text. A name that is too long or has control characters is stored and listed as its hash.
+// So an operator may also name a tenant by that hash.
 
-// TenantBalance is what a share has left of its own budgets. In the result of TemplateBalances, it is what one semaphore
-// has left of its common budgets.
+// TenantBalance is what a tenant has left of its own budgets. In the result of TemplateBalances, it is what one
+// semaphore has left of its common budgets.
 type TenantBalance struct {
-	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Share.
+	// Semaphore is the semaphore's name. Only TemplateBalances sets it, in place of Tenant.
 	Semaphore string
-	// Tenant is the name. A name that is over NameMax bytes or has control characters is not kept: then Share is its
+	// Tenant is the name. A name that is over NameMax bytes or has control characters is not kept: then Tenant is its
 	// SHA-256 in hexadecimal, and Hashed is set.
 	Tenant string
 	Hashed bool
 	// Cursor can be passed as BalanceFilter.After, to continue the list after this entry. It is never empty.
 	Cursor string
-	// Budgets are sorted by name. There are none if the share has no budgets of its own, or none any more.
+	// Budgets are sorted by name. There are none if the tenant has no budgets of its own, or none any more.
 	Budgets []BudgetStatus
 }
 
-// Left returns the smallest fraction of a full budget that the share has left. It is at most 1, and negative in debt.
+// Left returns the smallest fraction of a full budget that the tenant has left. It is at most 1, and negative in debt.
 func (b TenantBalance) Left() float64 {
 	left := 1.0
 	for _, status := range b.Budgets {
@@ -40,16 +40,16 @@ func (b TenantBalance) Left() float64 {
 	return left
 }
 
-// BalanceFilter says which balances of shares to list. The zero value matches all.
+// BalanceFilter says which balances of tenants to list. The zero value matches all.
 type BalanceFilter struct {
-	Tenant string // Tenant selects one share, even if it has spent nothing. The other fields are then ignored.
+	Tenant string // Tenant selects one tenant, even if it has spent nothing. The other fields are then ignored.
 	Prefix string // Prefix selects the names that begin with it.
 	After  string // After is the Cursor behind which the list begins.
 }
 
-// TenantBalances returns at most count balances of the shares of a semaphore, in byte order of their names. A share has
-// a balance from its first charge until its budgets are full again. A call takes no longer if there are many more
-// shares than count. The error is ErrUnknownSemaphore.
+// TenantBalances returns at most count balances of the tenants of a semaphore, in byte order of their names. A tenant
+// has a balance from its first charge until its budgets are full again. A call takes no longer if there are many more
+// tenants than count. The error is ErrUnknownSemaphore.
 func (s *State) TenantBalances(
 	now time.Duration, name string, f BalanceFilter, count int,
 ) (list []TenantBalance, err error) {
@@ -76,7 +76,7 @@ func (s *State) TenantBalances(
 			break
 		}
 		tenant := key[len(prefix):]
-		// A cursor must not be empty, so the share "" gets "\x01", which sorts before all other names.
+		// A cursor must not be empty, so the tenant "" gets "\x01", which sorts before all other names.
 		entry := TenantBalance{Cursor: max(tenant, "\x01")}
 		entry.Tenant, entry.Hashed = strings.CutPrefix(tenant, tenantSeparator) // A second separator marks a hash.
 		rules := s.budgets.rulesAt(sem, sem.def.BudgetsOf(tenant))
@@ -91,7 +91,9 @@ func (s *State) TenantBalances(
 // The caller must skip the entries without Budgets. Those are semaphores whose budgets are full and not topped up, or
 // that do not belong to the template. They are listed so that count bounds the work of a call. A declared semaphore
 // belongs to the template that it would follow otherwise.
-func (s *State) TemplateBalances(now time.Duration, pattern, after string, count int) (list []TenantBalance, err error) {
+func (s *State) TemplateBalances(
+	now time.Duration, pattern, after string, count int,
+) (list []TenantBalance, err error) {
 	s.Expire(now)
 	if _, err := s.Template(pattern); err != nil {
 		return nil, err

@@ -11,8 +11,9 @@ import (
 // permit, and meets the limiter again with the cost 800. It must not wait for its own permit. So it names the first
 // lease in Within, and gets a lease of weight 0, whose release corrects only those 800.
 //
-// Invariant: a request of weight 0 takes no slot, and is in no queue. Budgets, pauses and backoffs apply to it as to any
-// other. It passes the waiters only while a lease with permits is held, and so delays them no longer than that holder.
+// Invariant: a request of weight 0 takes no slot, and is in no queue. Budgets, pauses and backoffs apply to it as to
+// any other. It passes the waiters only while a lease with permits is held, and so delays them no longer than that
+// holder.
 
 // Limiter marks the request of a limiter. Such a request has one semaphore.
 type Limiter struct {

@@ -5,12 +5,12 @@ import "time"
 // This file has the calls that set and report the limits on memory. memoryGuard enforces those limits.
 
 // LimitMemory limits the estimated bytes of waiters, leases and semaphores. 0 means no limit. New ones that do not fit
-// fail with ErrOverloaded. The balances of shares and of idle names get three quarters of the limit, see
+// fail with ErrOverloaded. The balances of tenants and of idle names get three quarters of the limit, see
 // BalanceAllowance.
 func (s *State) LimitMemory(bytes int) { s.memory.setLimit(bytes) }
 
-// BalanceAllowance returns the estimated bytes of the balances of shares and of idle names. At its limit, only requests
-// that would add a balance fail with ErrOverloaded.
+// BalanceAllowance returns the estimated bytes of the balances of tenants and of idle names. At its limit, only
+// requests that would add a balance fail with ErrOverloaded.
 func (s *State) BalanceAllowance() AllowanceStatus { return s.memory.balances.Status() }
 
 // FreezeMemory stops the user culprit from raising the memory in use, until it is called with "". See Allowance.Freeze.

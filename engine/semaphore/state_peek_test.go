@@ -119,7 +119,7 @@ func TestATenantHasSpentSomethingIfAnyOfTheRefilledBudgetsWasNotFull(t *testing.
 
 		testenv.NoError(t, err)
 		if filled.TenantWasFull != c.wantFull {
-			t.Errorf("%+v: got ShareWasFull %v", c, filled.TenantWasFull)
+			t.Errorf("%+v: got TenantWasFull %v", c, filled.TenantWasFull)
 		}
 	}
 }

@@ -28,9 +28,9 @@ func (r *request) polls() bool { return r.waiter.stay > 0 }
 // hasCaller reports whether a caller waits for the answer to r, which must not have been granted.
 func (r *request) hasCaller() bool { return r.state != statePlaceKept && !r.waiter.betweenPolls }
 
-// CheckCredentials sets the function that reports whether an Acquire.Credential may still take permits of the semaphores.
-// Between two polls, no server watches the token of a request. So mayStay is asked when the request's turn comes, and a
-// request that nobody could collect leaves the queue. mayStay must not change the State.
+// CheckCredentials sets the function that reports whether an Acquire.Credential may still take permits of the
+// semaphores. Between two polls, no server watches the token of a request. So mayStay is asked when the request's turn
+// comes, and a request that nobody could collect leaves the queue. mayStay must not change the State.
 func (s *State) CheckCredentials(mayStay func(credential string, semaphores []string) bool) {
 	s.mayStay = mayStay
 }
@@ -38,7 +38,8 @@ func (s *State) CheckCredentials(mayStay func(credential string, semaphores []st
 // hasLostToken reports whether the waiter r is between two polls, and its token no longer allows the next poll.
 func (s *State) hasLostToken(r *request) bool {
 	w := r.waiter
-	return w.betweenPolls && w.credential != "" && s.mayStay != nil && !s.mayStay(w.credential, r.askedFor().semaphoreNames())
+	return w.betweenPolls && w.credential != "" && s.mayStay != nil &&
+		!s.mayStay(w.credential, r.askedFor().semaphoreNames())
 }
 
 // validateStay is the part of Validate that concerns Stay.
@@ -164,7 +165,7 @@ func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	if s.awaitsPolicy(&again, r.semaphores) {
 		return true
 	}
-	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Tenant) // The share has not had its turn after all.
+	delete(r.semaphores[0].queue.lastGrants, r.lease.Permits[0].Tenant) // The tenant has not had its turn after all.
 	// The new request has the key of r, and may have its ID, so nothing of r may be kept for retries.
 	s.requests.freeKey(r)
 	reason := "the opening hours ended before its caller came back"

@@ -113,12 +113,12 @@ type WaiterDetail struct {
 	FirstID string
 	// Short is the budget that takes longest to pay for the request. It is zero if none is short.
 	Short BudgetStatus
-	// OwnBudget says that Short belongs to the request's share, which may be the one without a name.
+	// OwnBudget says that Short belongs to the request's tenant, which may be the one without a name.
 	OwnBudget bool
 	// ReservedPermits is how many free permits this request has to leave for ReservedFor, unless ReservedBudget is set.
 	// It excludes the permits that ReservedFor will inherit from the leases in its way.
 	ReservedPermits int
-	// StandsAside says that the request lets other shares spend the rest of a quota, and goes first afterwards.
+	// StandsAside says that the request lets other tenants spend the rest of a quota, and goes first afterwards.
 	StandsAside bool
 	// AwaitsRefunds says that the request would stand aside, but refunds of the present holders could still pay it.
 	AwaitsRefunds bool

@@ -168,8 +168,8 @@ func (s *State) templateChanged(pattern, record string, before *templates) {
 	s.Expire(s.now)
 }
 
-// resetTenantBalances drops the balances of shares wherever the change of a template alters ShareBy, say from tenant to
-// user. The sweep cannot do that, because it visits only the semaphores in memory. An idle semaphore may have been
+// resetTenantBalances drops the balances of tenants wherever the change of a template alters ShareBy, say from tenant
+// to user. The sweep cannot do that, because it visits only the semaphores in memory. An idle semaphore may have been
 // dropped, while its balances stay in the ledger. And a balance does not record the ShareBy under which it was made.
 func (s *State) resetTenantBalances(pattern string, before *templates) {
 	if !mayChangeShareBy(pattern, before, &s.catalog.templates) {

@@ -13,7 +13,8 @@ import (
 // A workload (workload_test.go) drives a State in virtual time, and its clients are tenants that by default use api.
 // rate(amount, per, burst) defines a budget. w.do runs calls in the script language of script_test.go.
 
-// Put returns the balances of the first TenantsListed tenants, which applies the edit to those. The sweep does the rest.
+// Put returns the balances of the first TenantsListed tenants, which applies the edit to those. The sweep does the
+// rest.
 func TestIdleTenantsRefillAtTheNewRateFromTheEditOn(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t)

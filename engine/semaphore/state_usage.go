@@ -93,8 +93,8 @@ func (r *request) grant() budget.Grant {
 }
 
 // noteNewBudgets keeps the leases that sem has granted so far from getting a refund of the buckets that are created
-// from now on. Call it before budgets are added or filled. Permits.Cost cannot tell who has paid, since it has one entry
-// for all budgets of a name: the common one, a share's, and one that replaces either.
+// from now on. Call it before budgets are added or filled. Permits.Cost cannot tell who has paid, since it has one
+// entry for all budgets of a name: the common one, a tenant's, and one that replaces either.
 func (s *State) noteNewBudgets(sem *semaphore) {
 	sem.unpaidFence = 0 // If no lease can report any more, the records need no fence.
 	if sem.holders.Len() > 0 || len(s.requests.ended) > 0 {

@@ -98,7 +98,8 @@ func (m *quotaModel) run(format string, args ...any) string {
 
 func (m *quotaModel) oneOf(numbers ...int64) int64 { return numbers[m.random.IntN(len(numbers))] }
 
-// edit adds, changes or removes the common quota and that of the tenants. Both have the same name, and at least one exists.
+// edit adds, changes or removes the common quota and that of the tenants. Both have the same name, and at least one
+// exists.
 func (m *quotaModel) edit() {
 	common, own := m.oneOf(0, 100, 100, 150), m.oneOf(0, 60, 60, 90)
 	if common+own == 0 {

@@ -148,8 +148,8 @@ func TestALargeRequestThatPollsIsServed(t *testing.T) {
 		large  client
 		others int
 	}{
-		"cost":   {Definition{Limit: 99, Limits: &Limits{Budgets: budget}}, costly, 1},
-		"shares": {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{Budgets: budget}}, costly, 2},
+		"cost":    {Definition{Limit: 99, Limits: &Limits{Budgets: budget}}, costly, 1},
+		"tenants": {Definition{Limit: 99, ShareBy: "tenant", Limits: &Limits{Budgets: budget}}, costly, 2},
 		"own budget": {
 			Definition{
 				Limit: 99, ShareBy: "tenant", Limits: &Limits{TenantBudgets: map[string]map[string]Budget{"*": budget}},
@@ -222,7 +222,7 @@ func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 			w.submit(one, 100)
 			return one
 		},
-		"many shares": func(w *workload) client {
+		"many tenants of one semaphore": func(w *workload) client {
 			w.define("api", Definition{Limit: 9, ShareBy: "tenant", Limits: limited.Limits})
 			for i := range 50 {
 				w.submit(client{name: fmt.Sprint(i), cost: 1}, 10)

@@ -13,7 +13,7 @@ import (
 const (
 	trackedMax = 64  // trackedMax is how many names a Counter keeps.
 	listedMax  = 10  // listedMax is how many names an Observation lists.
-	nameMax    = 200 // nameMax is how many characters of a name are kept. A share's name may be any text.
+	nameMax    = 200 // nameMax is how many characters of a name are kept. A tenant's name may be any text.
 )
 
 // Observation is what a semaphore or template with observe_only has counted.
@@ -26,14 +26,14 @@ type Observation struct {
 	OverLimit int64
 	// ByCause splits OverLimit by cause: permits, budget, share or share_budget.
 	ByCause map[string]int64
-	// Top lists the shares (tenants), or the semaphores of a template, that were over a limit most often. It has up to
+	// Top lists the tenants, or the semaphores of a template, that were over a limit most often. It has up to
 	// 10 entries, with the highest count first.
 	Top []NameCount
-	// TopTenants is that list for the shares of a template, each counted over all of its semaphores.
+	// TopTenants is that list for the tenants of a template, each counted over all of its semaphores.
 	TopTenants []NameCount
 }
 
-// NameCount says how often a share or a semaphore was over a limit. Among more than 64 names, Count may be too low.
+// NameCount says how often a tenant or a semaphore was over a limit. Among more than 64 names, Count may be too low.
 type NameCount struct {
 	Name  string
 	Count int64
@@ -63,7 +63,7 @@ type tracked struct {
 func NewCounter(now time.Duration) *Counter { return &Counter{since: now, byCause: map[string]int64{}} }
 
 // Add counts a request. cause is "" if it was within the limits, and name is "" if nobody in particular made it. name
-// counts for Top, and share for TopTenants.
+// counts for Top, and tenant for TopTenants.
 func (c *Counter) Add(cause, name, tenant string) {
 	if c == nil {
 		return
