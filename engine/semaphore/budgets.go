@@ -301,16 +301,3 @@ func (bs *budgets) balanceToTopUp(sem *semaphore, t TopUp) *budget.Balance {
 	}
 	return bs.listedTenantBalance(sem, t.Tenant)
 }
-
-// repeatedTopUp answers a top-up whose key is known, and changes nothing. sem is nil if it was deleted since.
-func (bs *budgets) repeatedTopUp(sem *semaphore, t TopUp) ToppedUp {
-	const warning = "nothing was changed, because this top-up was already applied with the same key"
-	if sem != nil {
-		for _, status := range bs.statusOf(bs.balanceToTopUp(sem, t)) {
-			if status.Name == t.Budget {
-				return ToppedUp{Repeated: true, Status: status, Warnings: []string{warning}}
-			}
-		}
-	}
-	return ToppedUp{Repeated: true, Warnings: []string{warning, "the budget " + t.Budget + " no longer exists"}}
-}

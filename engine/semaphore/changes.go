@@ -8,7 +8,9 @@ import (
 	"github.com/permitd/permitd/engine/internal/codec"
 )
 
-// changes owns the lists of dirty records, and the batch that State.Take returns. records.go has the records' format.
+// changes owns the lists of dirty records, and the batch that State.Take returns. It also remembers the fence and two
+// other numbers as they were last written, so that it writes each only after a change. records.go has the records'
+// format.
 //
 // Invariant: a semaphore or a request is in a list once, and exactly while that record is marked as changed.
 type changes struct {

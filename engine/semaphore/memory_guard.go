@@ -190,7 +190,7 @@ func (mg *memoryGuard) fitsBalanceReserve(sem *semaphore) bool {
 }
 
 // isNewRate reports whether a names a rate for a name that is unknown, and that may not overflow
-// (memory_guard_floods.go).
+// (memory_guard_rate_names.go).
 func (mg *memoryGuard) isNewRate(a *Acquire, sem *semaphore) bool {
 	if a.Rate == nil || sem.wasAdded() {
 		return false

@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// queues owns the subqueues, the bundles and the list of pending semaphores. It keeps candidates, reservations and the
-// turns of tenants up to date, and says what keeps a request from its grant (findBlocker). It grants nothing: it marks
-// a semaphore as pending, and State.serve grants there.
+// queues owns the subqueues, the bundles, the list of pending semaphores, the order of promotions and the schedule of
+// the checks for changed causes. It keeps candidates, reservations, promotions and the turns of tenants up to date, and
+// says what keeps a request from its grant (findBlocker). It grants nothing: it marks a semaphore as pending, and
+// State.serve grants there.
 //
 // Invariant: a subqueue or a bundle is in its map only while it has waiters. A semaphore is in pending at most once.
 // Nothing is recomputed by itself, so state_serve.go has a table of the calls that each change needs.

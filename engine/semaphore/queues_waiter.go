@@ -252,31 +252,6 @@ func newTree[T any](less func(a, b T) bool) *btree.BTreeG[T] {
 	return btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
 }
 
-// resumeStay makes the acquire a the caller of the waiter r, and applies its Stay, which may be 0.
-func (qs *queues) resumeStay(r *request, a *Acquire) {
-	if r.waiter.betweenPolls {
-		r.waiter.betweenPolls = false
-		r.setCaller(a)
-		r.memory.Resize(a.Footprint())
-	}
-	r.waiter.credential = a.Credential
-	stay := min(a.Stay, r.shortestTTL())
-	if stay == r.waiter.stay || r.waiter.supersedesHolders { // A request that supersedes holders never polls.
-		return
-	}
-	count := func(change func(*semaphore, *request)) {
-		for _, sem := range r.semaphores {
-			change(sem, r)
-		}
-		for _, m := range r.standIns() {
-			change(m.semaphores[0], m)
-		}
-	}
-	count(qs.uncountWaiter) // Pollers and other waiters are counted separately.
-	r.waiter.stay = stay
-	count(qs.countWaiter)
-}
-
 // lastWaiter returns the last request that matches, or nil. It looks at no more than most requests, and prefers those
 // whose client is present.
 func (q *queue) lastWaiter(most int, matches func(*waiter) bool) (last *request) {

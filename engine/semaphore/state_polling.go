@@ -103,6 +103,31 @@ func (s *State) waitForNextPoll(r *request) {
 	s.setAlarm(&r.waiter.timeout, r.waiter.deadline)
 }
 
+// resumeStay makes the acquire a the caller of the waiter r, and applies its Stay, which may be 0.
+func (s *State) resumeStay(r *request, a *Acquire) {
+	if r.waiter.betweenPolls {
+		r.waiter.betweenPolls = false
+		r.setCaller(a)
+		r.memory.Resize(a.Footprint())
+	}
+	r.waiter.credential = a.Credential
+	stay := min(a.Stay, r.shortestTTL())
+	if stay == r.waiter.stay || r.waiter.supersedesHolders { // A request that supersedes holders never polls.
+		return
+	}
+	count := func(change func(*semaphore, *request)) {
+		for _, sem := range r.semaphores {
+			change(sem, r)
+		}
+		for _, m := range r.standIns() {
+			change(m.semaphores[0], m)
+		}
+	}
+	count(s.queues.uncountWaiter) // Pollers and other waiters are counted separately.
+	r.waiter.stay = stay
+	count(s.queues.countWaiter)
+}
+
 // setCaller restores the fields that waitForNextPoll has reset. The poll a may come from another machine than the last
 // one, so the holder changes too. The lease of r must not be shared with callers yet.
 func (r *request) setCaller(a *Acquire) {

@@ -20,7 +20,8 @@ import (
 // changed since.
 
 const (
-	// TopUpKeyKept is how long the key of a top-up is remembered, on the leader's clock.
+	// TopUpKeyKept is how long the key of a top-up is remembered, on the leader's clock. Texts for users repeat it as
+	// "seven days": the manual, the help, the API's and the Go client's comments, and the console.
 	TopUpKeyKept = 7 * 24 * time.Hour
 	// TopUpKeysMax is how many keys of top-ups are remembered. Beyond it, the oldest is forgotten.
 	TopUpKeysMax = 20_000

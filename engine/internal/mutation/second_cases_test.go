@@ -73,7 +73,7 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"step: map[bool]int{false: q.step, true: min(1, q.step)}[MUTANT]}", "policies", "Counts",
 	},
 	{
-		"a peek's cost is checked only at the first name", "engine/semaphore/state_peek.go",
+		"a peek's cost is checked only at the first name", "engine/semaphore/state_peek_and_refill.go",
 		"err := sem.checkAffordable(", "if MUTANT && i > 0 { break }; err := sem.checkAffordable(", "engine/semaphore", "APeekIs",
 	},
 	{
@@ -85,12 +85,12 @@ var secondCaseBugs = []struct{ name, file, right, wrong, dir, run string }{
 		"if refusal == nil ||", "if MUTANT || refusal == nil ||", "engine/semaphore", "APeekIs",
 	},
 	{
-		"a consume refills only one rate", "engine/semaphore/state_peek.go",
+		"a consume refills only one rate", "engine/semaphore/state_peek_and_refill.go",
 		"balance.Fill(name, sem.unpaidFence, nil /* kept */)",
 		"balance.Fill(name, sem.unpaidFence, nil); if MUTANT { return }", "engine/semaphore", "RefillInAConsume",
 	},
 	{
-		"a consume refills only one tenant", "engine/semaphore/state_peek.go",
+		"a consume refills only one tenant", "engine/semaphore/state_peek_and_refill.go",
 		"fill(balance, s.catalog.rulesOfKey(key).Budgets)",
 		"fill(balance, s.catalog.rulesOfKey(key).Budgets); if MUTANT { break }", "engine/semaphore", "RefillInAConsume",
 	},

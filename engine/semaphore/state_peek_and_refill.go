@@ -13,6 +13,7 @@ import (
 // A peek with PeekCost asks whether the balances cover that cost.
 //
 // Neither changes a definition. Only the refill of a template's rate may add a name, and so needs room.
+// state_refill.go has the refills that operators make.
 
 // validatePeekAndRefill is the part of Validate that concerns Peek and Refill.
 func (a *Acquire) validatePeekAndRefill() error {

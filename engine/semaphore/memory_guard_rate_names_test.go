@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// These tests send floods of new names (memory_guard_floods.go). All names belong to one user, as those of a web
+// These tests send floods of new names (memory_guard_rate_names.go). All names belong to one user, as those of a web
 // service do.
 
 var (
