@@ -112,6 +112,9 @@ const tokensCost = "tokens"
 
 // isAmbiguous reports whether a budget, such as one called daily, may be meant to count the cost requests. Without
 // Counts it counts the cost with its own name, so it pays 1 for each call.
+//
+// Such a budget may count calls on purpose. If daily=100/day counted requests by default, a cost of 800 would be
+// refused. So it keeps its meaning, and the caller and the operator get a warning.
 func isAmbiguous(b *BudgetStatus) bool {
 	return b.Budget.Counts == "" && b.Name != rateBudget && b.Name != tokensCost
 }

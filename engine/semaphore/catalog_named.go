@@ -14,6 +14,14 @@ import (
 const replacementPause = time.Second
 
 // planLimit reports whether the limit of a becomes the named limit of sem.
+//
+// A limiter replaces its limit, because no operator can resize a name for each user before a deployment. Any other
+// request is refused, because a lock that two programs size differently is a bug. Only the limit's own owner may
+// replace it, so adding a rate to a lock gives nobody the right to widen it.
+//
+// Unlike two rates, two limits that alternate cannot add up: each grant fits the limit in force, so a user never has
+// more than the larger one. An overlap would need a history for each user, and would keep a raised limit from applying
+// until the last old process had gone.
 func (cat *catalog) planLimit(sem *semaphore, a *Acquire) (sets bool, _ *Error) {
 	switch current := sem.named.Limit; {
 	case a.Limit == current || !cat.isLimitFor(sem, a):
@@ -124,6 +132,8 @@ func (r *request) lockWithoutLimit() *semaphore {
 	return nil
 }
 
+// limitMismatchError prints no resize command. The caller may be the one that is wrong, and a script that ran the
+// command would give a lock a second holder.
 func limitMismatchError(sem *semaphore, limit, named int) *Error {
 	return &Error{
 		Kind:      ErrLimitMismatch.Kind,

@@ -102,7 +102,8 @@ func (cat *catalog) acceptsAmount(sem *semaphore, amount string) bool {
 		cat.formerAmounts.has(sem.name, amount) || slices.ContainsFunc(cat.templates.list, templateAccepts)
 }
 
-// acceptsAnyAmount reports whether d overrides the rate of a request, or has a policy that may read any amount.
+// acceptsAnyAmount reports whether d overrides the rate of a request, or has a policy that may read any amount. A trial
+// accepts any amount too, since it refuses nobody.
 func acceptsAnyAmount(d *Definition) bool {
 	return !takesRates(d) || d.Policy.Name != "" || d.Shadow.Name != ""
 }
@@ -151,6 +152,10 @@ func (f *formerAmounts) has(name, amount string) bool {
 
 // add enters an amount. If the list is full, it widens the entry with the most similar pattern instead. So api/anna
 // and api/bob become api/*, with any amount if theirs differ. No entry becomes *, which would exempt every name.
+//
+// Widening beats dropping, because a wrong refusal stops a program, while a wrong exemption still gives a warning. A
+// name that has no prefix in common with any entry gets its own, and only beyond twice formerAmountsMax is the oldest
+// entry dropped.
 func (f *formerAmounts) add(pattern, amount string) {
 	nearest, longest := 0, ""
 	for i, former := range f.List {

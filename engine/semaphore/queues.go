@@ -39,6 +39,10 @@ func newQueues(c *clock, changes *changes, pauses *pauses, budgets *budgets) que
 
 // markPending notes that a waiter of a semaphore may be served now. It grants nothing yet: servePending does, once the
 // change is complete.
+//
+// Reservations and the order of waiters cannot be put off in this way, so updateReservations and updateCandidate act
+// immediately. Say one release supplies the tokens of A and the permit of B that the oldest request needs. If B were
+// served before that request had reserved the permit, a younger one would take it, each time (testdata/wakeups).
 func (qs *queues) markPending(sem *semaphore) {
 	if !sem.pending && sem.queue != emptyQueue {
 		sem.pending = true
@@ -169,6 +173,10 @@ func (qs *queues) findBlocker(r *request) int {
 
 // slowestRefill returns the index of the semaphore whose budgets and backoff delay r the longest, or -1 if none delays
 // it. It ignores reservations.
+//
+// A grant or a backoff can make another semaphore the slowest. r moves there only when its present queue is next
+// served, because each such event would otherwise have to search all waiters of that semaphore. The waiters behind r
+// lose little: their queue is served at the latest when it has refilled, and could not have paid for r until then.
 func (r *request) slowestRefill(now time.Duration) int {
 	slowest, latest := -1, now
 	for i, sem := range r.semaphores {

@@ -13,6 +13,9 @@ import (
 // it. Say job-7 is promoted, and the leader fails. The next leader loads a promotion without a request. When the same
 // user asks with the key job-7 and the same parameters, that request takes the promotion up. Its grant deletes the
 // promotion in the same batch, so a promotion is good for one lease.
+//
+// The signed place, with which a waiter proves its position, cannot carry the promotion. Released libraries would have
+// to learn a new place while they wait, and a client could reuse it to jump the queue again.
 
 // promotionsMax is how many promotions the record of a semaphore may have.
 const promotionsMax = 100

@@ -179,6 +179,10 @@ func (r *request) inheritable(sem *semaphore) int {
 //
 // If r reserves permits already, it keeps them until only the older reservation is in its way. In a chain of held
 // locks, each change at the front would otherwise switch the reservations of all requests behind it.
+//
+// It would be simpler never to reserve behind another reservation. But say two of four GPUs are held and two are
+// reserved, and r needs two GPUs and a database. A release can help r, so r must reserve the database. Otherwise later
+// requests could hold the GPUs and the database in turns, and starve r (testdata/partly_reserved).
 func (qs *queues) mayReservePermits(sem *semaphore, r *request) bool {
 	older := sem.priorReserver(sem.permitsFor(r), r)
 	bothFit := older == nil || older.permits(sem).Weight+r.permits(sem).Weight <= sem.limitFor(r)
@@ -348,6 +352,10 @@ func (w *permitWait) end(now time.Duration) {
 
 // appendCostReservations appends a reservation to list for each budget of sem that could not refill between now and
 // due, the time when r can be served (rule 7). next is when the next budget has to be reserved, or Never.
+//
+// Without that reservation, a request for two rates could find each bucket drained by the time that the other has
+// refilled. With an earlier one, a burst of 1 would stop everybody else. A request that waits for permits cannot know
+// when it is due, so others may take from a full bucket until that has cost the request its turn once (rule 8).
 func (sem *semaphore) appendCostReservations(
 	list []reservation, r *request, now, due time.Duration, firm bool,
 ) (_ []reservation, next time.Duration) {

@@ -15,14 +15,19 @@ import (
 // tenants spend the rest. When the quota can pay, at midnight or after a top-up, the request is recalled. It then goes
 // before all other tenants, or they could drain the quota again (outOfTurnFirst).
 //
-// Without tenants nobody steps aside, because waiters are promised the order of their arrival.
+// Without tenants nobody steps aside, because waiters are promised the order of their arrival. Nor does anybody at a
+// rate, whose tokens collect while the first waiter holds the others up.
+//
+// Stepping aside is recorded. If each search for the next grant skipped such tenants instead, every busy rate would pay
+// for that search, and the order could change without a wake-up. The price of stepping aside is that a later top-up
+// must be larger, since others have spent the rest.
 
 // asideMax is how many requests of a semaphore can stand aside at once, which bounds the work of recallAside. A further
 // one holds up the tenants behind it.
 const asideMax = 100
 
 // strandsQuota reports whether the bucket b is a quota that has tokens left, but too few for the waiter r, and whether
-// r should therefore let other tenants of sem pass.
+// r should therefore let other tenants of sem pass. A promoted request lets nobody pass.
 func (qs *queues) strandsQuota(sem *semaphore, r *request, b budget.Bucket) bool {
 	if sem.tenants == nil || !b.IsQuota() || r.promoted() || sem.observeOnlyFor(r) {
 		return false

@@ -127,6 +127,9 @@ func (ix *requestIndex) rememberKeylessConsume(r *request, hasRoom bool) {
 
 // countRepeat counts a as a repeat of the consume r. It returns the count, and the time by which the key is forgotten.
 // The count is 0 if a is certainly a retry, because a server has sent it again or its client has numbered it.
+//
+// The count sits in the padding of the key's tombstone, so it needs no memory and covers any number of keys. Storing it
+// would cost a write for each repeat, and would only save freeRepeats calls for each key after a failover.
 func (ix *requestIndex) countRepeat(r *request, a *Acquire) (repeats uint8, forgottenAt time.Duration) {
 	if a.ID == r.id || a.ID == r.latestAcquireID || a.Key == a.Call.ID || a.Call.Attempt > 1 {
 		return 0, 0

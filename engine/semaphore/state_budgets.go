@@ -49,7 +49,8 @@ type BalanceFilter struct {
 
 // TenantBalances returns at most count balances of the tenants of a semaphore, in byte order of their names. A tenant
 // has a balance from its first charge until its budgets are full again. A call takes no longer if there are many more
-// tenants than count. The error is ErrUnknownSemaphore.
+// tenants than count. The error is ErrUnknownSemaphore. Grants go on between two calls, so a list of several pages is
+// no snapshot of one moment.
 func (s *State) TenantBalances(
 	now time.Duration, name string, f BalanceFilter, count int,
 ) (list []TenantBalance, err error) {

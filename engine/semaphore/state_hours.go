@@ -6,7 +6,9 @@ import "time"
 // 18:00, and a request has waited since 17:55. At 18:00 it is denied, as a new request would be.
 //
 // The hours are those of the current definition, and no waiter has a copy. So if an operator extends them at 17:58, the
-// request goes on waiting.
+// request goes on waiting. A copy would also have to be found by asking the policy's module about each coming minute,
+// and a server of an earlier release would drop it in a failover. The price is that package policies reads the
+// configuration of builtin:hours a second time, in Go.
 
 // Hours returns the error with which the opening hours of a policy deny all requests now, or nil. The answer holds for
 // validFor, which is above 0, and is Never for a policy without such hours. The State keeps the error, and may change

@@ -11,6 +11,11 @@ import (
 // permit, and meets the limiter again with the cost 800. It must not wait for its own permit. So it names the first
 // lease in Within, and gets a lease of weight 0, whose release corrects only those 800.
 //
+// If the cost were added to the first lease, each library would have to keep accounts, and the cost would be paid only
+// at the release. Four requests could then each count on the same 800 tokens. The second lease never waits, because a
+// queue entry that passes everybody would need an order of its own. The prices are that operators see one more lease,
+// and that a policy prices each admission.
+//
 // Invariant: a request of weight 0 takes no slot, and is in no queue. Budgets, pauses and backoffs apply to it as to
 // any other. It passes the waiters only while a lease with permits is held, and so delays them no longer than that
 // holder.
@@ -24,7 +29,10 @@ type Limiter struct {
 	Paid map[string]int64 `json:"paid,omitempty"`
 	// NewPlan makes a Refill first replace the rates with those that it names.
 	NewPlan bool `json:"new_plan,omitempty"`
-	// ImpliesTokens says that the server has added the cost tokens. It is then no mistake if no budget counts them.
+	// ImpliesTokens says that the server has added the cost tokens. It is then no mistake if no budget counts them. The
+	// server adds them before the policy runs, which should see the cost that will be charged. If the engine added them
+	// afterwards, they would copy the policy's price for requests, and the caller's settle would miss them. A repeated
+	// grant runs no policy, so the answer's tokens_follow is computed from what the lease has paid.
 	ImpliesTokens bool `json:"implies_tokens,omitempty"`
 }
 

@@ -10,7 +10,11 @@ import (
 // A consume with Peek or Refill passes the policies like any other, but joins no queue, pays nothing and leaves no
 // record. A login limiter peeks before it checks a password, pays for a wrong one, and refills after a correct one.
 //
-// A peek with PeekCost asks whether the balances cover that cost.
+// A peek with PeekCost asks whether the balances cover that cost. That is the caller's cost and not the policy's,
+// because a policy can add a cost to any peek, and reading a balance must succeed even then.
+//
+// The answer to a peek waits for no write. It promises nothing, like any other read, and must not be slower than a
+// prepaid consume. A refill changes a balance, and waits.
 //
 // Neither changes a definition. Only the refill of a template's rate may add a name, and so needs room.
 // state_refill.go has the refills that operators make.

@@ -16,6 +16,12 @@ import (
 // The Stay counts from the last poll, and not from the grant. So a thousand callers that have died together block the
 // queue for one Stay, and not for a thousand.
 //
+// The turn makes a lease, because a lease is counted, stored and listed, so the limit needs no new argument. A
+// reservation is only in memory, holds for one request at a time, and has no slots.
+//
+// A policy weighs a poller only at its first call, and again after a failover. Only opening hours also deny later
+// polls.
+//
 // Invariant: no caller knows of an uncollected lease. Only for that reason may it end early, as it does if it is
 // revoked or superseded, or its semaphore is paused or outside its opening hours.
 
@@ -171,13 +177,17 @@ func (r *request) pausedOrDisabled() bool {
 }
 
 // mayCollect reports whether work may start now under the uncollected lease of r.
+//
+// An operator pauses a semaphore or disables a slot so that no new work starts, and a collection starts work. A lowered
+// limit only asks that use falls as holders finish, so it allows the collection. The check waits for the poll, so a
+// pause needs no search for uncollected leases, and one that is over by then costs the poller nothing.
 func (s *State) mayCollect(r *request) bool {
 	return !r.pausedOrDisabled() && s.denialByHours(r.semaphores) == nil
 }
 
 // queueAgain handles a poll a that may not collect the lease of r. It ends that lease, and treats a as a new request at
 // the old position of r. If a failover has lost what a policy decided for r, the policy must run again. queueAgain then
-// changes nothing and returns true, as Acquire does.
+// changes nothing and returns true, as Acquire does. A promotion does not return, since it is good for one grant.
 func (s *State) queueAgain(r *request, a *Acquire) (needsPolicy bool) {
 	again := *a
 	again.Arrival = r.lease.arrival()

@@ -13,6 +13,8 @@ import (
 //
 // The second job is new work, which the first job's grant has neither paid for nor been allowed. So where anything but
 // the permits decides whether work may start, the lease ends instead, and the second job is a new request (startAnew).
+// Charging the old lease again would need a second way to wait for tokens, to change a weight and to change a slot. A
+// second call without an exclusive key stays a retry, because programs hand a lease on in that way.
 
 // TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
 // its key.

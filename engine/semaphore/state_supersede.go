@@ -66,6 +66,9 @@ func (r *request) holderEntry() entry { return entry{sequence: r.lease.Fence, r:
 // r may itself be an older request that comes back with its original time of arrival, as after a failover. Then
 // supersede ends r and returns false. It does so even if the newer request has finished, or an old deployment would
 // undo a newer one.
+//
+// r does not inherit the older request's position. It would overtake those that arrived before it, and a trivial
+// request could hold a position for a large one.
 func (s *State) supersede(r *request) bool {
 	g := r.group
 	if g == nil {

@@ -31,7 +31,9 @@ type Usage struct {
 	// Unfinished says that the work was interrupted, so that the request's Key is free at once, as after an expiry. It
 	// is ignored if the lease is revoked or its request named no Call.
 	Unfinished bool `json:"unfinished,omitempty"`
-	// UsedFollows says that the holder does not know Used yet, and may send it in a second release within EndedKept.
+	// UsedFollows says that the holder does not know Used yet, and may send it in a second release within EndedKept. It
+	// must be announced, because the lease then keeps its whole record in place of a tombstone. Routes with a fixed
+	// cost never report, and would pay that for each request.
 	UsedFollows bool `json:"used_follows,omitempty"`
 }
 
@@ -95,6 +97,11 @@ func (r *request) grant() budget.Grant {
 // noteNewBudgets keeps the leases that sem has granted so far from getting a refund of the buckets that are created
 // from now on. Call it before budgets are added or filled. Permits.Cost cannot tell who has paid, since it has one
 // entry for all budgets of a name: the common one, a tenant's, and one that replaces either.
+//
+// Marking the running leases instead would rewrite all their records with each edit or refill, and would miss those
+// that have ended. A fence also orders a grant and an edit within one instant. The semaphore keeps it for later
+// buckets, since a tenant's full balance is dropped. So a lease that outlasts the edit gets no refund from a tenant's
+// rate that was full meanwhile. That only makes a caller pay its estimate.
 func (s *State) noteNewBudgets(sem *semaphore) {
 	sem.unpaidFence = 0 // If no lease can report any more, the records need no fence.
 	if sem.holders.Len() > 0 || len(s.requests.ended) > 0 {
@@ -148,7 +155,8 @@ func (s *State) releaseEnded(r *request, u Usage) (Released, error) {
 	return Released{}, err
 }
 
-// settleLateUsage is settleUsage for a lease that has ended.
+// settleLateUsage is settleUsage for a lease that has ended. A semaphore that has left the memory since gets no refund,
+// which only makes a caller pay its estimate.
 func (s *State) settleLateUsage(r *request, u Usage) {
 	l, grant, grantedBy := r.lease, r.grant(), r.semaphores
 	r.awaitsUsage = u.announcesUsed()
@@ -205,7 +213,14 @@ func (s *State) reportLateCost(l *Lease, p *Permits, counted map[string]int64) {
 //   - No other semaphore of the lease expects it. A provider's 429 must not close a lock that the same lease holds.
 //
 // An exhausted quota may be that of a single caller's key. So Usage.QuotaBackoff closes only a semaphore for which an
-// operator has set BackoffMax.
+// operator has set BackoffMax. A rate does not show whether the callers share a key, and the default of a minute would
+// be too short for a quota. The leader decides, because a proxy would need the scope read to see the definition.
+//
+// The deliberate side carries the mark, because deployed proxies cannot mark their backoffs. No proxy releases over
+// REST, so a backoff there is always deliberate. A plain limit keeps no ended leases for late reports, and has a usage
+// record only during a backoff, so those who never back off pay nothing.
+//
+// The tenants' own budgets keep refilling during a backoff.
 
 // backoffAt returns for how long the report u on the lease l closes sem. all are the semaphores of that lease.
 func backoffAt(u Usage, sem *semaphore, l *Lease, all []*semaphore) time.Duration {

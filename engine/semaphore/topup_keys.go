@@ -80,7 +80,8 @@ func (ks *topUpKeys) remember(hash string) {
 	ks.trim()
 }
 
-// storeAgain must follow a change of the ledger's Emptied that keeps the keys. Otherwise Load would drop them.
+// storeAgain must follow a change of the ledger's Emptied that keeps the keys. Otherwise Load would drop them. A
+// separate mark of the refill would spare these writes, but a leader that ignores it would start new names empty again.
 func (ks *topUpKeys) storeAgain() {
 	for i := range ks.list {
 		key := &ks.list[i]

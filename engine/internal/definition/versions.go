@@ -11,7 +11,9 @@ import (
 )
 
 // A template such as "customer-*" can define thousands of semaphores, and a copy of its definition in each would waste
-// memory and storage. So this file keeps each definition once, and counts the references to it.
+// memory and storage. So this file keeps each definition once, and counts the references to it. A record refers to a
+// definition by its hash. With the template's pattern, an edit or a deletion would take away the definition under which
+// leases and balances were stored.
 
 // RecordPrefix and a hash of a shared definition make the key of its record.
 const RecordPrefix = "d/"

@@ -1,6 +1,10 @@
 // Package tombstone remembers for a minute how leases ended, so that a repeated release is answered as the first and a
 // repeated acquire takes no second permit. There may be a million tombstones, so they have hashes instead of texts, and
-// many of them share a stored record.
+// many of them share a stored record. As full records, they would account for most of the memory, the disk writes and
+// the time of a failover.
+//
+// The hashes have 64 bits. With a million tombstones, about one new request in 10^12 collides with one and is refused.
+// A collision never causes a grant.
 //
 // A record is the time at which its last lease ended (8 bytes), and for each lease the hash of its ID (8), the hash of
 // its key or 0 (8), its Fingerprint (4) and its Ending (1). Numbers are big-endian.
@@ -64,7 +68,7 @@ func NewSet(memory *overload.Allowance, store func(key, value string)) *Set {
 const (
 	headerSize      = 8
 	entrySize       = 21
-	hashesMax       = 6_000_000              // hashesMax suffices for a minute of 50,000 keyed releases a second.
+	hashesMax       = 6_000_000              // hashesMax holds 3,000,000 keyed releases: 50,000 a second for a minute.
 	blockSpan       = 100 * time.Millisecond // blockSpan is how long a block takes further leases.
 	blockRewriteMax = 512                    // blockRewriteMax is the size in bytes above which Flush closes a block.
 	blockMax        = 32 << 10               // blockMax is in bytes.
