@@ -230,7 +230,7 @@ func TestAdviceIsRightWhereTimeAloneDecides(t *testing.T) {
 			w.submit(one, 2)
 			return one
 		},
-		"many tenants": func(w *workload) client {
+		"a semaphore for each tenant": func(w *workload) client {
 			w.define("*", Definition{Limit: 9})
 			for i := range 200 {
 				w.submit(client{semaphores: []string{"api", "db", fmt.Sprint(i)}, cost: 1}, 2)
