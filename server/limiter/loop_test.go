@@ -77,6 +77,25 @@ func TestARequestThatAdmitsInALoopKeepsNoEndedAdmission(t *testing.T) {
 	}
 }
 
+// A call without a lease ends the settled step that has named Anna's plan, and is itself not kept. Bob's admission must
+// not drop that step, or Anna's next one would put her back on the limiter's rate.
+func TestAnEndedStepPassesItsRateOn(t *testing.T) {
+	t.Parallel()
+	l := newLimiter(t, permitdtest.Start(t).Client, limiter.Options{Rate: "100/h"})
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
+	step := limiter.Call{Cost: new(int64(2))}
+	mustAdmit(t, l, r, step)
+	testenv.NoError(t, mustAdmit(t, l, r, limiter.Call{Cost: step.Cost, Rate: "500/h"}).Settle(1))
+	mustAdmit(t, l, r, limiter.Call{})
+	l.Admit(httptest.NewRecorder(), r, "bob", step)
+
+	l.Admit(w, r, "anna", step)
+
+	if got, want := w.Header().Get("RateLimit-Policy"), `"requests";q=500;w=3600`; got != want {
+		t.Errorf("got the policy %s, want %s", got, want)
+	}
+}
+
 // The second permit shares the context of the first one, which the program has released.
 func TestTheLostPermitOfALaterStepEndsTheRequestsContext(t *testing.T) {
 	t.Parallel()

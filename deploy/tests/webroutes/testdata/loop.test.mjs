@@ -4,7 +4,7 @@ import test from "node:test"
 import {setImmediate} from "node:timers/promises"
 import {Limiter} from "../../../../web/static/limiter.js"
 import {Permitd} from "../../../../web/static/permitd.js"
-import {express, hourly, newClient, oneAtATime, recordWarnings, serve, thousand} from "./support.mjs"
+import {awaitInUse, express, hourly, newClient, oneAtATime, recordWarnings, serve, thousand} from "./support.mjs"
 
 const steps = 150
 const limited = {...oneAtATime, ...thousand}
@@ -68,4 +68,18 @@ test("a loop keeps no more admissions in an outage", async t => {
   const got = await runLoop(t, response => limiter.admit("anna", {cost: 2, response}))
 
   assert.deepEqual(got, {kept: 101, laterHooks: 0})
+})
+
+test("a loop that outlasts its response keeps no permit", async t => {
+  const limiter = new Limiter(newClient(t), "outlasts", {...oneAtATime, wait: 0})
+  const {promise: kept, resolve: keep} = Promise.withResolvers()
+  await fetch(await serve(t, async (req, response) => {
+    await limiter.admit("anna", {response})
+    keep(response.end())
+  }))
+  await awaitInUse("outlasts/anna", 0)
+
+  await limiter.admit("anna", {response: await kept})
+
+  await awaitInUse("outlasts/anna", 0)
 })

@@ -1,6 +1,7 @@
 """A request that admits each of its steps keeps no admission that has ended."""
 
 import gc
+import subprocess
 import weakref
 
 import permitd
@@ -34,6 +35,21 @@ def test_a_loop_keeps_only_its_open_leases(permitd_client, finish, user_of, want
         await_equal(count_leases, want)
 
     in_request(route)
+
+
+def test_a_lost_permit_cuts_the_response_off_after_a_further_step(permitd_client):
+    chats = permitd.Limiter(permitd_client, "chat", concurrency=1, unavailable_after=PATIENCE)
+
+    def route():
+        lease = chats.admit("anna").lease
+        subprocess.run(["permitd", "break", "--yes", lease.semaphore, lease.id], check=True)
+        await_equal(lambda: bool(lease.lost), True)
+        with pytest.raises(permitd.LostError):
+            lease.release()
+        chats.admit("bob")
+
+    with pytest.raises(permitd.LostError):
+        in_request(route)
 
 
 def test_a_refusal_is_freed_without_the_collector(permitd_client, request):
