@@ -5,6 +5,8 @@ import "time"
 // An acquire that repeats the key of a held lease normally gets that lease back. But after a loss of data, a stored
 // lease may be outdated, and somebody else may hold its permits. So during the pause, the State withholds the lease,
 // and does not queue the acquire either. The leader retries the acquire until the State grants, refuses or queues it.
+// An error would not do. Clients retry only a 503, which they report as an outage, and a program that works without a
+// permit during outages would then exceed the limit.
 //
 // Say a snapshot has brought back the lease of "worker-1", with 30 s left. worker-1 acquires again, and may wait for an
 // hour. It gets a Waiting. After 30 s the lease expires, so the next retry is a new request, which joins the queue.

@@ -15,7 +15,8 @@ import (
 
 // keyring lets leases outlive the rotation of the secret that signed their lease strings. It lists the current secret
 // and the replaced secrets whose leases may still be held, the newest first. Each replaced secret comes with the last
-// fence that it signed.
+// fence that it signed. A deadline instead would end healthy leases, because a holder can renew the same lease string
+// forever.
 //
 // In "NEW,OLD:900,OLDER:400", OLDER signs the leases with fences up to 400, OLD those from 401 to 900, and NEW all
 // later ones. After a loss of data, quorum/loss.go reads and writes this form too.
@@ -89,6 +90,9 @@ func rotated(k keyring, state *semaphore.State, now time.Duration) string {
 // RotateSecret replaces the secret behind Sign. The old one then verifies only the lease strings of earlier grants.
 // RotateSecret causes an election, and returns once a leader serves again. It fails with ErrNotLeader on other servers.
 // After any other error the secret may have been replaced; calling it again does no harm.
+//
+// The election makes all servers learn the new secret, and drop the connections that they signed with the old one. It
+// pauses grants briefly.
 func (e *Engine) RotateSecret(ctx context.Context) error {
 	l := leaderOf(e)
 	if l == nil {

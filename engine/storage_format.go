@@ -17,7 +17,9 @@ import (
 // format 6, this server relabels the nodes in a second election, and serves. The followers then resend their commands,
 // as after any failover. Otherwise this server fails, and leaves the nodes to the others.
 //
-// Safety does not depend on that wait, because the new label locks out an outdated server that has not connected.
+// Safety does not depend on that wait, because the new label locks out an outdated server that has not connected. But
+// relabelling cannot be undone. The wait delays renewals once, about as long as a crashed leader does. It cannot end
+// when all stored followers have connected, because the formats 2 and 3 list none, and no list names the last leader.
 
 // serversConnectWithin is how long after an election every running server has connected to the new leader.
 const serversConnectWithin = 2 * time.Second

@@ -9,7 +9,7 @@ import (
 
 // This file keeps one user's bad requests from blocking a policy for everybody. A version of a policy serves only a few
 // calls at once, each in a slot of its runner, and a call that crashes or times out holds its slot for long. After such
-// a fault, the caller is a suspect: it may use only some of the slots, and gets a circuit breaker.
+// a fault, the caller is a suspect: it may use only half of the slots, and gets a circuit breaker.
 //
 // Say alice's requests for db time out five times in 10 s. Her calls for db then fail at once for 1 s. If the next call
 // times out too, they fail for 2 s, then 4 s, and so on. Bob's calls, and hers for other semaphores, go on.

@@ -29,7 +29,8 @@ type BuiltinConfig struct {
 
 const (
 	configWarningsMax = 20
-	// openLinesMax limits the lines of the plain form that begin with "open". It equals OPEN_MAX in guests/c/hours.c.
+	// openLinesMax limits the lines of the plain form that begin with "open". It equals OPEN_MAX in guests/c/hours.c. A
+	// written line that crosses midnight or the end of the week becomes up to four.
 	openLinesMax = 32
 )
 

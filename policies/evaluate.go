@@ -110,6 +110,9 @@ type StepAnswer struct {
 //
 // The error is a *Refusal for an unusable module, or semaphore.ErrInvalid. The outcomes are nil if a binding is
 // invalid. At an invalid question, they are those of the questions before it.
+//
+// A server in memory would not do, because a question must choose the clock and the usage. The server's circuit breaker
+// would also let the timeouts of some questions fail the next.
 func (h *Host) EvaluateSemaphore(
 	ctx context.Context, s engine.Semaphore, modules [][]byte, questions []Question,
 ) ([]Outcome, error) {

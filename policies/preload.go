@@ -31,7 +31,8 @@ type interpreterRoom struct {
 	markRanOut func()
 }
 
-// newInterpreterRoom takes a third of memoryLimit, which is in bytes. The rest is for the state and the compiler.
+// newInterpreterRoom takes a third of memoryLimit, which is in bytes. The rest is for the state and the compiler. With
+// half, a server of 512 MiB that has 100,000 leases runs out of memory.
 func newInterpreterRoom(memoryLimit int64) *interpreterRoom {
 	r := &interpreterRoom{bytesMax: memoryLimit / 3, ranOut: make(chan struct{})}
 	r.bytes = semaphore.NewWeighted(r.bytesMax)
@@ -57,7 +58,8 @@ func (r *interpreterRoom) reserve(ctx context.Context, module []byte) (release f
 }
 
 // preload loads the versions that have a binding, the enforced ones first. If they do not fit into memory together, it
-// returns early and goes on in the background, so that the server does not wait for the compiler to become ready.
+// returns early and goes on in the background, so that the server does not wait for the compiler to become ready. Its
+// other semaphores work meanwhile.
 func (h *Host) preload(ctx context.Context, uses map[string][]use) error {
 	done := make(chan struct{})
 	h.background(func() {

@@ -184,6 +184,7 @@ func (h *Host) put(ctx context.Context, name string, module []byte, c Change, mu
 	p.Warnings = plan.warnings
 	p.Versions[0].Warnings = report.Warnings // An earlier release may have stored the same module with fewer checks.
 	if old := plan.before[name]; old != nil {
+		// Only the write knows this. A client's read before it could be overtaken, and would need the scope read.
 		p.PreviousSHA256 = old.Versions[0].SHA256
 	}
 	created := p.PreviousSHA256 == ""
@@ -253,6 +254,9 @@ func (h *Host) CheckPut(ctx context.Context, name string, module []byte) (Report
 
 // AddVersion stores a module as an inactive version of an existing policy, so that bindings can pin it. The next Put
 // may delete that version if no binding pins it by then. The error is ErrUnknown, or one that Put can return.
+//
+// Such a version can run as a shadow before it decides. An import also adds its pinned versions in this way. If it
+// activated them, each would decide for all other semaphores for a moment, and the sixth would delete the first.
 func (h *Host) AddVersion(ctx context.Context, name string, module []byte, c Change) (Policy, error) {
 	s, err := h.leaderStore()
 	if err != nil {

@@ -45,7 +45,7 @@ overflow-checks = true # an overflow is a fault, not a wrong weight
 `
 
 // Starter is the source of a small policy with a few test cases and its own copy of the guest package, so that it needs
-// only a compiler.
+// only a compiler. It builds without a registry, and with the guest package of the permitd that created it.
 type Starter struct {
 	Files map[string][]byte // Files has the content for each relative path, which is written with slashes.
 	Needs string            // Needs names the tools that the build needs, for people.

@@ -14,10 +14,12 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// A bbolt transaction costs two flushes and a page for almost every key. So batches go to a write-ahead journal, with
-// one flush each, until the next transaction moves them all into the database. Then a new journal overwrites the same
-// file from the start. Each journal has a random ID, which tells its frames from older ones, and the node's record in
-// the database names that ID. The file has a fixed size and this layout, with sizes in bytes:
+// A bbolt transaction costs two flushes, and a page for almost every key, since lease IDs are random. So batches go to
+// a write-ahead journal, with one flush each, until the next transaction moves them all into the database. A short
+// lease never gets there. Then a new journal overwrites the same file from the start.
+//
+// Each journal has a random ID, which tells its frames from older ones, and the node's record in the database names
+// that ID. The file has a fixed size and this layout, with sizes in bytes:
 //
 //	frame   CRC-32 of the rest (4), journal ID (8), size of the body (4), body
 //	header  a frame at offset 0; its body is the offset up to which batches were acknowledged (8)
@@ -30,6 +32,9 @@ import (
 //
 // The link reveals a database and a journal file that were copied at different times. It is flushed before the
 // transaction that begins a journal. That transaction may fail, so the link names the previous journal too.
+//
+// Two faults go unnoticed. After a power cut, damage to the last frame looks like an unfinished write. And files that
+// were copied less than a second apart may seem to match.
 const (
 	journalSuffix = "-journal"
 	journalSize   = 1 << 20

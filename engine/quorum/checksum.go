@@ -10,7 +10,9 @@ import (
 )
 
 // A node can return a damaged state without any error, say after somebody has edited a key. So each write carries a
-// checksum of the whole state, and a node whose state does not match counts as one that lost its data.
+// checksum of the whole state, and a node whose state does not match counts as one that lost its data. A checksum in
+// each record would miss a record that is lost, stale or under the wrong key. The sum cannot say which record is wrong,
+// but a damaged node is reloaded as a whole anyway.
 
 // keyChecksum goes to a node with every write. Its value has the term, the number of entries and their hash. The key is
 // not part of history.state.

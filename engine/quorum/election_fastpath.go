@@ -7,7 +7,8 @@ import (
 )
 
 // Regular polls and the election timeout make a failover take about two seconds. This file shortens that when there is
-// a sign that the leader is gone. It decides when nodes are read and when an election starts, never who may write.
+// a sign that the leader is gone. It decides when nodes are read and when an election starts, never who may write. The
+// timeout itself cannot be shorter, or a slow fsync would depose a healthy leader.
 
 const (
 	// fastPollFor is how long the nodes are polled often after a sign that the leader changes.
@@ -61,7 +62,8 @@ func (s *Server) Suspect(leader Leader) {
 }
 
 // Reassure writes fast heartbeats for three seconds, or until the leadership is over, and then returns. Call it when a
-// follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning.
+// follower's connection has ended. That follower may call Suspect, and the heartbeats keep it from campaigning. A
+// refused connection proves no death, because a firewall can refuse too.
 func (l *Leadership) Reassure() {
 	for range fastHeartbeatFor / fastHeartbeatEvery {
 		select {

@@ -13,10 +13,15 @@ import (
 // restarted server the cluster looks new. Only a follower knows better, and it may lose the election. So each server
 // leaves a report of what it has seen on every node that has lost data. The candidate reads it there in a cold start,
 // which is an election in which no quorum of the nodes is intact.
+//
+// Even a running server can fail to report. It polls only four times a second, so it can miss the last grant. It must
+// also reach a quorum within the one second for reports, but reconnecting takes 0.25 s, and up to 2 s more if its
+// connections hang.
 
 // givenUpLasts is how long Report.GivenUp counts unless it is repeated. An operator gives up a node, which declares it
 // lost for good, for one recovery only. The report of a failed command, or a report that comes back with an old
-// snapshot of a node, must not count in a later loss.
+// snapshot of a node, must not count in a later loss. That recovery could otherwise ignore the node with the newest
+// data.
 const givenUpLasts = 4 * time.Second
 
 // Report is what servers have reported to a node that has lost data. The zero value is no report.

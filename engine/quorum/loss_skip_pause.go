@@ -55,6 +55,10 @@ func (s *Server) noteServers(ids ...string) {
 // forgetStoppedLeader drops a known server if record shows that it has led and then stopped cleanly. That server cannot
 // vouch, and need not, because it never campaigns again. If it has committed anything, this server must read that from
 // a node, or pause, before it can skip a pause. Call it after observeState. The caller must hold Server.mu.
+//
+// Nobody else is forgotten when this server leads again. A follower that the state no longer lists may only be cut off,
+// and lead unseen a moment later. If this server misses the stopped leader's last batch, a loss within the minute
+// causes a needless pause, which is safe.
 func (s *Server) forgetStoppedLeader(record Record) {
 	// Only the holder of a node's vote writes to it in that term. Only handOver and the offline tools delete KeyLeader.
 	handedOver := record.Intact && record.Last.Term == record.VotedFor.Term && record.Leader == ""

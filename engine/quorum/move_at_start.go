@@ -106,7 +106,10 @@ func (m *move) hasArrived(from, to *listSurvey) bool {
 	return to.inService() && (to.hasBeenUsed() || m.saysMoved(from, to))
 }
 
-// hasBeenUsed reports whether a node that is in service has a record of use.
+// hasBeenUsed reports whether a node that is in service has a record of use. A server that somebody starts to try the
+// connection labels the new nodes just as a move does. Asking the old store at every start would make a cluster depend
+// on nodes that it has left, so only a cluster that has never granted anything asks. A move does not overwrite such a
+// cluster, whose server may still run, and grant at any moment.
 func (s *listSurvey) hasBeenUsed() bool {
 	showsUse := func(node *member) bool { return s.saysInService(node) && !node.record.NeverUsed }
 	return slices.ContainsFunc(s.answers, showsUse)

@@ -88,6 +88,9 @@ func (m *move) areOutdatedMarks(marked []*member) bool {
 // Say a move makes the node part of another list, and the node then loses that label with its data. A cold start there
 // would begin a second cluster, so the server remembers the label until the node is intact and in service again, as
 // after a move back. A cold start cannot miss this check, because confirmVote reads each voter's record.
+//
+// The server does not exit, because the address may stray only briefly, or the move may be rolled back. Its supervisor
+// would also restart it without that memory. It exits only if a quorum says "moved".
 func (nc *nodeConn) checkLabel(record Record) error {
 	found := parseLabel(record.Cluster)
 	if err := found.check(nc.s.nodeList); err != nil {

@@ -1,8 +1,10 @@
 package quorum
 
-// A node applies a batch all at once, so a batch cannot be split. Say an operator refills 20,000 balances, and that
-// batch needs 4 s on the link. Each write of it times out, and no later batch can pass it. The way out is a reload,
-// which replaces the node's state with the leader's whole state. A reload comes in parts, so each write is small.
+// A batch cannot be split, because a failover between its parts would keep half of an operation.
+//
+// Say an operator refills 20,000 balances, and that batch needs 4 s on the link. Each write of it times out, and no
+// later batch can pass it. The way out is a reload, which replaces the node's state with the leader's whole state. A
+// reload comes in parts, so each write is small.
 //
 // But a reload doubles the node's data, and the node commits nothing meanwhile. So this file reserves it for a batch
 // that is oversized, which means that it exceeds the node's size limit (Record.WriteBytesMax). A node has such a limit

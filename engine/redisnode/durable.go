@@ -9,7 +9,9 @@ import (
 // This file judges whether a Redis is durable, which means that every write is on disk before it is answered.
 
 // keepsData reports whether Redis keeps its data in a restart. declared is quorum.Cluster.Durable, which stands in
-// for the settings, but does not count against replication or early answers.
+// for the settings, but does not count against replication or early answers. An operator whose Redis has I/O threads
+// declares appendfsync always truthfully, and still loses writes. One whose Redis visibly flushes less often overrides
+// permitd on purpose, perhaps for a clean restart, and so gets only a warning.
 func (s serverInfo) keepsData(declared bool) bool {
 	return (declared || s.whyNoFlush() == "") && !s.replicated() && !s.answersEarly()
 }
@@ -32,7 +34,9 @@ const (
 // file at the start, so it has then loaded a snapshot, although it now looks durable. commandStats is that part of INFO.
 //
 // Redis does not show this, but the switch leaves two signs: a call of CONFIG SET, and a rewrite of the append-only
-// file. Either alone is common on a durable Redis. CONFIG RESETSTAT erases the first sign, and so stands in for it.
+// file. Either alone is common on a durable Redis. CONFIG RESETSTAT erases the first sign, and so stands in for it. A
+// durable Redis can show both signs if no server has reached it for long. That costs a needless recovery, which is the
+// safe error.
 func (s *serverInfo) judgeAppendOnly(commandStats map[string]string) {
 	wasConfigured := commandStats["cmdstat_config|set"] != "" || commandStats["cmdstat_config|resetstat"] != ""
 	hasRewritten := cmp.Or(s.info["aof_last_rewrite_time_sec"], "-1") != "-1"

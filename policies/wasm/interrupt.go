@@ -12,7 +12,10 @@ import (
 //
 // So this file rewrites the code. Say f(n) calls f(n-1) twice, so that f(60) runs for years without any loop. Then f
 // gets a tick at its head and after both calls. A tick increments a counter, and every 64th tick enters an empty loop,
-// where wazero checks the deadline. To find the calls, the second half of this file decodes instructions.
+// where wazero checks the deadline. To find the calls, the second half of this file decodes instructions. It must do so
+// exactly as wazero does, or a hostile module could hide a call in a number (FuzzInterruptible).
+//
+// This file can go once wazero adds such checks itself, which the test TestCodeWithoutLoopsStops… will show.
 
 // deadlineCheck is the code of an empty loop, which makes wazero check the deadline. It takes 22 ns.
 var deadlineCheck = []byte{opLoop, emptyBlockType, opEnd}

@@ -7,6 +7,10 @@ import (
 
 // On arm64, wazero 1.12.0 compiles a remainder wrongly if many other values are live. Its division is right, so we
 // compute a % b as a - a / b * b. This file can go once go.mod has a release with wazero's pull request 2508.
+// To check a new wazero, use "make platforms", which runs TestRemaindersKeepTheirResultsAndTraps on arm64.
+//
+// The rewrite is made on every processor, so that all servers run the same code, and all tests cover it. It adds no
+// helper function, because the module would have to be kept from calling that.
 
 // arithmetic has the opcodes that replace one remainder instruction.
 type arithmetic struct {

@@ -15,13 +15,17 @@ import (
 // which asks the leader for a pause. Once the leader has committed that pause, the event's Paid is an hour too.
 //
 // A new server that treats empty nodes as a first start also omits the pause. Whoever saw the lost state records that
-// loss as an event. A leader records each pause as an event too, so that no loss causes two pauses.
+// loss as an event. A leader records each pause as an event too, so that no loss causes two pauses. Servers that return
+// one after another cannot tell whether they saw the same loss, so a pause covers all earlier losses for which it was
+// long enough.
 
 // eventsMax is how many recovery events a server keeps.
 const eventsMax = 8
 
 // RecoveryEvent is a skipped pause, a loss that was noticed late (MissedLoss), or a committed pause (Paused).
-// Servers exchange their events, so that an event outlasts its leader.
+// Servers exchange their events, so that an event outlasts its leader. Storing the events would need a new storage
+// format. If all other servers restart together and forget them, a returning server causes a second pause, which is
+// safe.
 type RecoveryEvent struct {
 	// Leader is the ID of the server whose state was used. It is empty in the results of MissedLoss and Paused.
 	Leader string `json:"leader"`
