@@ -21,7 +21,7 @@
 //
 // When a leader fails, each server resends its unanswered commands to the next one. The invariants are stated at the
 // type leader. ARCHITECTURE.md explains the whole design, SAFETY.md why it is safe, LIVENESS.md why it makes progress,
-// and RATIONALE.md the rejected alternatives.
+// and RATIONALE.md the smaller decisions.
 //
 // # Files
 //
