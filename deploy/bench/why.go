@@ -16,7 +16,7 @@ import (
 const manyItems = 100_000
 
 // whyBesideListing measures how long `permitd why` delays other callers while the leader searches 100,000 waiters. It
-// compares that with the delay from `permitd line`, which lists 1,000 of them.
+// compares that with the delay from `permitd queue`, which lists 1,000 of them.
 func (b *bench) whyBesideListing() {
 	p := b.withLongQueue()
 	c := b.client(p.url)

@@ -164,12 +164,12 @@ func (mg *memoryGuard) admitBalances(a *Acquire, semaphores []*semaphore) *Error
 		}
 		owner := "this new name of " + sem.label()
 		if isNewTenant {
-			owner = fmt.Sprintf("the new share %.64q of %s", tenant, sem.name)
+			owner = fmt.Sprintf("the new tenant %.64q of %s", tenant, sem.name)
 		} else if !needsLedger {
 			owner = "the new name " + sem.name
 		}
 		return &Error{Kind: ErrOverloaded.Kind, Semaphore: sem.name, Detail: fmt.Sprintf(
-			"the balances of shares and names fill their part of the server's memory, so there is no room for %s; "+
+			"the balances of tenants and names fill their part of the server's memory, so there is no room for %s; "+
 				"known ones are still served, and a balance is removed once its budgets have refilled; "+
 				"see `permitd balances NAME`, which also takes a pattern, and /docs/alerts#too-many-balances", owner)}
 	}

@@ -130,7 +130,7 @@ func TestTheWebSocketExamplesWaitOrSayWhyNot(t *testing.T) {
 
 			// All permits are taken, and are released once the example waits.
 			r.mustRun(0, "lease=$(permitd acquire exports=5 --limit 5 --ttl 1h)")
-			const onceItWaits = "until permitd line exports | grep -q .; do sleep 0.1; done; "
+			const onceItWaits = "until permitd queue exports | grep -q .; do sleep 0.1; done; "
 			got := r.mustRun(0, command+" & "+onceItWaits+`permitd release "$lease" >/dev/null; wait $!`)
 			if got != "exporting" {
 				t.Errorf("after a wait, got %q, want exporting", got)

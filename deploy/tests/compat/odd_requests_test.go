@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -85,11 +86,27 @@ func oddRequests() (requests []oddRequest) {
 func TestOddRequestsAreServedAsByTheLastRelease(t *testing.T) {
 	t.Parallel()
 	want := observeOddRequests(t, released.Last.NeedProgram(t))
+	rewordRefusalOfLink(want)
 
 	got := observeOddRequests(t, current)
 
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-%s +this tree):\n%s", released.Last, diff)
+	}
+}
+
+// rewordRefusalOfLink accepts one difference from 0.25. The 403 for a client that calls the servers' link says "servers"
+// instead of "replicas", so its body is one byte shorter. A response to HEAD shows only that length.
+func rewordRefusalOfLink(responses map[string]string) {
+	length := regexp.MustCompile(`Content-Length: (\d+)`)
+	for request, response := range responses {
+		if strings.Contains(request, " /v1/replica ") && strings.HasPrefix(response, "403") {
+			old := length.FindStringSubmatch(response)
+			responses[request] = strings.NewReplacer(
+				"this is for replicas of the cluster", "this is for servers of the cluster",
+				old[0], fmt.Sprint("Content-Length: ", must(strconv.Atoi(old[1]))-1),
+			).Replace(response)
+		}
 	}
 }
 

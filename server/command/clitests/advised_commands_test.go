@@ -21,7 +21,7 @@ import (
 
 // These commands only show something.
 var showingCommands = []string{
-	"ls", "get", "watch", "ps", "line", "balances", "why", "history", "events", "export", "health", "nodes",
+	"ls", "get", "watch", "ps", "queue", "balances", "why", "history", "events", "export", "health", "nodes",
 	"template", "template ls", "template get", "policy ls", "policy versions", "policy log", "policy eval",
 	"upgrade status",
 }

@@ -89,7 +89,7 @@ var suggestedCommand = regexp.MustCompile(`(?m)^permitd:   permitd((?: [a-z][a-z
 func TestAVerbThatReadsNeverLeadsToACommandThatChanges(t *testing.T) {
 	s := newShell(t)
 	reading := []string{
-		"ls", "get", "watch", "ps", "line", "balances", "why", "history", "events", "export", "backup", "health",
+		"ls", "get", "watch", "ps", "queue", "balances", "why", "history", "events", "export", "backup", "health",
 		"nodes", "template ls", "template get", "policy ls", "policy versions", "policy log", "upgrade status",
 	}
 	suggestions := 0

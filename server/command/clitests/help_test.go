@@ -78,7 +78,7 @@ func TestWhatPeopleGuessWorks(t *testing.T) {
 		{"create bad --limit many", 64, "LIMIT must be"},
 		{"edit bad --limit 2", 64, "permitd ls lists them"},
 		{"edit db --expires-in 1h", 0, "deletes a semaphore once it has been unused for 1h"},
-		{"queue db", 0, ""},
+		{"line db", 0, ""},
 		{"rm db --yes", 0, ""},
 		{"get db", 64, "there is no semaphore db"},
 	} {

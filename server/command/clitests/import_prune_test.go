@@ -144,7 +144,7 @@ func TestPruneRemovesWhatTheFileLacksUnlessItIsInUse(t *testing.T) {
 		"template put c*x 1")
 	waiter := make(chan result)
 	go func() { waiter <- permitd(t, "", "acquire", "ci/awaited", "--wait", "1h", "--url", url) }()
-	awaitOutput(t, "\twaits\t", "line", "ci/awaited", "--url", url)
+	awaitOutput(t, "\twaits\t", "queue", "ci/awaited", "--url", url)
 
 	// Wrong flags, empty or invalid files and a dry run change nothing.
 	before := exportOf(t, url)

@@ -24,7 +24,7 @@ func TestAcquireAndRunPollForTheirTurnsAndAnOperatorSeesIt(t *testing.T) {
 
 	permitd(t, "", pollWithAcquire...).expectStderr(t, "acquire", cli.ExitNoPermit, "stays in the queue with 0 ahead")
 	permitd(t, "", pollWithRun...).expectStderr(t, "run", cli.ExitNoPermit, "stays in the queue with 1 ahead")
-	expectContains(t, "line", run("line", "db"), "\tfirst\t", "\tsecond\t", "\tpolls\t")
+	expectContains(t, "queue", run("queue", "db"), "\tfirst\t", "\tsecond\t", "\tpolls\t")
 
 	run("release", lease)
 	expectContains(t, "ps", run("ps", "db"), "\tfirst\t", "(uncollected)")
@@ -53,7 +53,7 @@ func TestARunThatTimesOutStaysInTheQueue(t *testing.T) {
 	awaitResult(t, "run stays in the queue", stays,
 		"run", "db", "-c", "true", "--key", "job", "--timeout", "1s", "--stay", "10m", "--ttl", "1h", "--url", url)
 
-	expectContains(t, "line", mustRun(t, "line", "db", "--url", url), "\tpolls\t")
+	expectContains(t, "queue", mustRun(t, "queue", "db", "--url", url), "\tpolls\t")
 }
 
 func TestAStayThatCannotWorkIsRefusedWithAdvice(t *testing.T) {

@@ -24,8 +24,8 @@ import (
 // countEntries has the decoders for budgets, share_overrides, share_budgets and the lists of slots, in that order.
 var countEntries = json.WithUnmarshalers(json.JoinUnmarshalers(
 	countedMap(semaphore.BudgetsMax, "must be at most %d", func(b *Budget) bool { return b == nil }),
-	countedMap(semaphore.TenantOverridesMax, "must name at most %d shares", func(n *int) bool { return n == nil }),
-	countedMap(semaphore.TenantOverridesMax, "must name at most %d shares", removesTenant),
+	countedMap(semaphore.TenantOverridesMax, "must name at most %d tenants", func(n *int) bool { return n == nil }),
+	countedMap(semaphore.TenantOverridesMax, "must name at most %d tenants", removesTenant),
 	json.UnmarshalFromFunc(decodeSlots),
 ))
 

@@ -69,5 +69,5 @@ func (m *Member) VerifyForwarded(r *http.Request) (*auth.Principal, error) {
 // ErrOnlyForServers returns the problem for a client that calls Path.
 func ErrOnlyForServers() error {
 	return api.NewProblem(api.KindForbidden,
-		"this is for replicas of the cluster; clients use the paths in /openapi.json")
+		"this is for servers of the cluster; clients use the paths in /openapi.json")
 }

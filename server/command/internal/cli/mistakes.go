@@ -198,7 +198,7 @@ func usage(cmd *cobra.Command) string {
 	line := "usage: " + useLine(cmd)
 	switch {
 	case cmd.Name() == "promote":
-		return line + "\npermitd line NAME lists the ID of each waiter"
+		return line + "\npermitd queue NAME lists the ID of each waiter"
 	case cmd.Name() == "renew":
 		return line + "\nto renew with a different TTL, pass --ttl"
 	case cmd.Use == "rm POLICY":

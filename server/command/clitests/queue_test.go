@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-// permitd line lists the queue of a semaphore. A poller is a caller that repeats a short acquire with the same --key.
+// permitd queue lists the queue of a semaphore. A poller is a caller that repeats a short acquire with the same --key.
 // It keeps its place, and the ID in the last column keeps naming it. Each unsuccessful poll exits with 75.
 
-func TestTheLineShowsTenantsAndCosts(t *testing.T) {
+func TestTheQueueShowsTenantsAndCosts(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	mustRun(t, "create", "llm", "1", "--share-by", "tenant", "--budget", "tokens=100/1m", "--url", url)
@@ -18,12 +18,12 @@ func TestTheLineShowsTenantsAndCosts(t *testing.T) {
 		done <- permitd(t, "", "acquire", "llm", "--attr", "tenant=acme",
 			"--cost", "tokens=7", "--wait", "5m", "--url", url)
 	}()
-	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "line", "llm", "--url", url)
+	awaitOutput(t, "\twaits\tacme\ttokens=7\tllm\t", "queue", "llm", "--url", url)
 	mustRun(t, "release", lease, "--url", url)
 	(<-done).expectCode(t, "the waiter", 0)
 }
 
-func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
+func TestTheIDInTheQueueNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	run := func(args ...string) string { return mustRun(t, append(args, "--url", url)...) }
@@ -34,7 +34,7 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	run("acquire", "db", "--limit", "1", "--ttl", "1h", "--holder", "backup")
 	poll()
 	poll()
-	row := strings.Split(strings.TrimSpace(run("line", "db")), "\t")
+	row := strings.Split(strings.TrimSpace(run("queue", "db")), "\t")
 	id := row[len(row)-1]
 
 	poll()
@@ -44,8 +44,8 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 		"An operator has promoted it.", "is held by backup")
 
 	poll()
-	expectContains(t, "line --json", run("line", "db", "--json"), `"first_id": "`+id, `"promoted": true`)
-	got := strings.Split(strings.TrimSpace(run("line", "db")), "\t")
+	expectContains(t, "queue --json", run("queue", "db", "--json"), `"first_id": "`+id, `"promoted": true`)
+	got := strings.Split(strings.TrimSpace(run("queue", "db")), "\t")
 	if len(got) != 11 || got[4] != "0" || got[10] != id {
 		t.Errorf("line: got %q, want 11 columns with the priority 0 and the id %s", got, id)
 	}
@@ -54,13 +54,13 @@ func TestTheIDInTheLineNamesAPollerToPromoteAndRevoke(t *testing.T) {
 	expectRun(t, 64, "no request with the id "+id+" waits for db", "", "promote", "db", id, "--url", url)
 }
 
-func TestTheIDInTheLineStillBreaksTheLeaseOfAPoller(t *testing.T) {
+func TestTheIDInTheQueueStillBreaksTheLeaseOfAPoller(t *testing.T) {
 	t.Parallel()
 	url := serve(t, "--data", inMemory)
 	poll := []string{"acquire", "db", "--key", "k", "--wait", "1ms", "--ttl", "1h", "--url", url}
 	lease := mustRun(t, "acquire", "db", "--limit", "1", "--ttl", "1h", "--url", url)
 	permitd(t, "", poll...).expectCode(t, "a poll", 75)
-	row := strings.Fields(mustRun(t, "line", "db", "--url", url))
+	row := strings.Fields(mustRun(t, "queue", "db", "--url", url))
 	mustRun(t, "release", strings.TrimSpace(lease), "--url", url)
 	mustRun(t, poll...)
 	mustRun(t, "break", "db", row[len(row)-1], "--yes", "--url", url)

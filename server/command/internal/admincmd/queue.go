@@ -15,12 +15,12 @@ import (
 	"github.com/permitd/permitd/server/internal/parse"
 )
 
-// NewLine returns the command permitd line.
-func NewLine() *cobra.Command {
+// NewQueue returns the command permitd queue.
+func NewQueue() *cobra.Command {
 	r := &cli.Remote{}
 	cmd := &cobra.Command{
-		Use:     "line NAME",
-		Aliases: []string{"queue"},
+		Use:     "queue NAME",
+		Aliases: []string{"line"},
 		Short:   "List the requests that wait, by arrival and priority",
 		Long: "Lists the queue of a semaphore. " +
 			"PLACE counts by arrival, and a priority counts as an earlier arrival. Without tenants, that is the\n" +
@@ -31,7 +31,7 @@ func NewLine() *cobra.Command {
 			"For a request that takes any one of several, it lists them all, as in a|b.\n" +
 			"permitd why ID explains its wait, permitd promote NAME ID moves it to the front,\n" +
 			"and permitd revoke NAME ID removes it. An ID works until the leader changes.",
-		Example: "  permitd line gpu",
+		Example: "  permitd queue gpu",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.CallServer(cmd, cli.RequestTimeout, func(ctx context.Context, c *client.Client) error {
