@@ -2,8 +2,9 @@
 import {useState} from "preact/hooks"
 import {read, save} from "./conflicts.js"
 import {ask, askAfter, leaveDialogs} from "./dialog.js"
+import {toHistory} from "./history.js"
 import {api, at, heldSince, may, useAnswer} from "./live.js"
-import {explainEnded, revokeDialog} from "./operate.js"
+import {breakDialog, explainEnded, revokeDialog} from "./operate.js"
 import {toSemaphore} from "./route.js"
 import {count, Field, html, Icon, Name, Pairs, Since, span, withCode} from "./ui.js"
 
@@ -18,6 +19,17 @@ export const Opens = ({holder, onClick}) => html`<button class="row plain" aria-
 const semaphoreLink = name => html`<a href=${toSemaphore(name)} onClick=${leaveDialogs}><${Name} of=${name} /></a>`
 
 /**
+ * NoLongerWaits shows the server's note on the request's lease. Without a lease, that note is about a failed search for the id.
+ * @param {{note?: string, id: string, name: string}} props
+ */
+const NoLongerWaits = ({note, id, name}) => note && !note.includes(id) ? html`<p>${withCode(note)}</p>`
+  : html`<p>This request no longer waits. If it was granted, <a href=${toHistory(name)} onClick=${leaveDialogs}>the history</a> has its lease.</p>`
+
+/** @type {(steps: any[]) => any[]} returns each revoked lease in the way once, with its semaphore */
+const revokedHolders = steps => [...new Map(steps.flatMap(({holders = [], semaphore}) =>
+  holders.filter((/** @type {any} */ holder) => holder.revoked).map((/** @type {any} */ holder) => [holder.id, {...holder, semaphore}]))).values()]
+
+/**
  * Explanation keeps the server's explanation of a wait up to date.
  * @param {{waiter: any, name: string}} props
  */
@@ -27,7 +39,8 @@ function Explanation({waiter, name}) {
   useAnswer(async () => setAnswer(await api("GET", `why?q=${id}`).catch(error => ({error: error.message}))), 2000, id)
   if (!answer) return html`<p>Asking the server…</p>`
   if (answer.error) return html`<p class="refused" role="alert"><${Icon} of="bad" />${answer.error}</p>`
-  if (!answer.items.length) return html`<p>${withCode(answer.note ?? "")}</p>`
+  if (!answer.items.length) return html`<${NoLongerWaits} note=${answer.note} id=${id} name=${name} />`
+  const back = () => showWaiter({...waiter, id}, name)
   const isHere = (/** @type {any} */ item) => Number(item.steps[0].semaphore === name) // each name of the request has an item
   const steps = answer.items.flatMap((/** @type {any} */ item) => item.steps)
   const blocking = [...new Set(steps.flatMap((/** @type {any} */ step) => step.semaphore ?? []))]
@@ -35,7 +48,9 @@ function Explanation({waiter, name}) {
     ${answer.items.toSorted((/** @type {any} */ a, /** @type {any} */ b) => isHere(b) - isHere(a)).map((/** @type {any} */ found) => html`
     ${found.steps.map((/** @type {any} */ step) => html`<p key=${step.id}>${withCode(step.text)}</p>`)}
     <dl>${found.actions.map((/** @type {any} */ action) => html`<dt>${action.text}:</dt><dd><code>${action.command}</code>
-      <button type="button" class="small" onClick=${() => confirmAction(action, () => showWaiter({...waiter, id}, name))}>${actions[action.kind].verb}…</button></dd>`)}</dl>`)}
+      <button type="button" class="small" onClick=${() => confirmAction(action, back)}>${actions[action.kind].verb}…</button></dd>`)}</dl>`)}
+    ${may("operate") && revokedHolders(steps).map(holder => html`<p key=${holder.id}>
+      <button type="button" class="link bad" onClick=${() => confirmBreak(holder, back)}>Break the lease of <${Name} of=${holder.holder} />…</button></p>`)}
     ${answer.note && html`<p>${withCode(answer.note)}</p>`}
     ${blocking.length > 0 && html`<p>See the semaphore ${blocking.map((each, i) => [i > 0 && " or ", semaphoreLink(each)])}.</p>`}
     <p>The request's id is <span class="mono">${id}</span>.</p>
@@ -90,6 +105,9 @@ const confirmAction = askAfter(async (action, back) => {
     },
   }
 })
+
+/** @type {(holder: {semaphore: string, id: string}, back: () => void) => Promise<void>} */
+const confirmBreak = askAfter(async (holder, back) => breakDialog(await readLease(holder), holder.semaphore, "", back))
 
 /**
  * FoundWaiters lists the longest waits that have a text in their holder, or as their id or semaphore.

@@ -67,7 +67,10 @@ export const revokeDialog = (lease, name, next) => ({
   run: ({reason}) => api("POST", path(name, `/leases/${lease.id}/revoke`), {reason}).then(next, explainEnded("lease")),
 })
 
-export const breakLease = (lease, name, typedReason = "", next) => ask({
+export const breakLease = (lease, name, typedReason, next) => ask(breakDialog(lease, name, typedReason, next))
+
+/** @type {(lease: any, name: string, typedReason?: string, next?: () => void) => import("./dialog.js").Asked} */
+export const breakDialog = (lease, name, typedReason = "", next) => ({
   title: "Break this lease?",
   body: html`<p><${Holds} lease=${lease} /></p>
     <p>The lease ends immediately.
