@@ -2,7 +2,6 @@ package io.github.permitd.spring;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.math.BigDecimal;
 import java.net.Inet4Address;
 import java.net.InetAddress;
 import java.nio.ByteBuffer;
@@ -11,7 +10,6 @@ import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 import java.util.HexFormat;
 import java.util.Objects;
-import java.util.UUID;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -49,17 +47,8 @@ final class Names {
                 && !UNPRINTABLE.matcher(name).find();
     }
 
-    /** Returns a valid name. It throws for a value that is no id, because all such callers would be one user. */
-    static String semaphore(String limit, Object user) {
-        String id = switch (user) {
-            case CharSequence text when !text.isEmpty() -> text.toString();
-            case Number number ->
-                new BigDecimal(number.toString()).stripTrailingZeros().toPlainString();
-            case UUID uuid -> uuid.toString();
-            case null, default ->
-                throw new IllegalArgumentException(
-                        "the user of the limit " + limit + " must be a nonempty string, a number or a UUID");
-        };
+    /** Returns a valid name for any id that is not empty. */
+    static String semaphore(String limit, String id) {
         if (isPlain(id) && limit.getBytes(UTF_8).length + id.length() < MAX_BYTES) {
             return limit + "/" + id;
         }

@@ -3,13 +3,17 @@ package io.github.permitd.spring;
 import io.github.permitd.Permitd;
 import io.github.permitd.Request;
 import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
 import java.security.Principal;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.task.ThreadPoolTaskExecutorBuilder;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
@@ -69,6 +73,11 @@ class SecuredApplication {
         return new Plans();
     }
 
+    @Bean(defaultCandidate = false)
+    Executor mail(ThreadPoolTaskExecutorBuilder builder) {
+        return builder.build();
+    }
+
     static class Plans {
         public String rateOf(Principal user) {
             return switch (user.getName()) {
@@ -105,7 +114,7 @@ class SecuredApplication {
     }
 
     static class Work {
-        @Async
+        @Async("mail")
         @Limit(name = "mail", concurrency = 2, maxWait = "1h")
         void mail(CompletableFuture<Void> sent) {
             BEGUN.add(sent);
@@ -115,6 +124,12 @@ class SecuredApplication {
         @Limit(name = "ask", concurrency = 1, maxWait = "0s")
         CompletableFuture<String> ask(CompletableFuture<String> reply) {
             return reply;
+        }
+
+        @Limit(name = "summary", rate = "1000/365d", cost = "800")
+        CompletableFuture<String> summarize() {
+            BEGUN.add(Admission.current());
+            return new CompletableFuture<>();
         }
 
         @Limit(name = "sms", rate = "1/365d")
@@ -186,6 +201,14 @@ class SecuredApplication {
             } catch (RefusedException refusal) {
                 throw new CompletionException(refusal);
             }
+        }
+
+        @GetMapping("/public/download")
+        void download(HttpServletResponse response) throws IOException {
+            response.setContentLength(2);
+            response.getOutputStream().write('o');
+            work.sms();
+            response.getOutputStream().write('k');
         }
 
         /** The response times out as soon as the container looks. */

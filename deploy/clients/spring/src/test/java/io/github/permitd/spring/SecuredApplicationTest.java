@@ -32,10 +32,12 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.boot.test.web.server.LocalServerPort;
+import org.springframework.core.task.AsyncTaskExecutor;
 import org.springframework.http.HttpHeaders;
 import org.springframework.scheduling.support.ScheduledMethodRunnable;
 import reactor.core.publisher.Sinks;
@@ -205,15 +207,21 @@ class SecuredApplicationTest {
     }
 
     @Test
+    void aRefusalReplacesWhatARouteHasBegunToWrite() {
+        assertEquals(PROBLEM, summary(second(request("/public/download"))));
+    }
+
+    @Test
     void aWrappedRefusalIsTheApplicationsOwnError() {
         assertEquals("500 bug", summary(second(request("/public/wrapped"))));
     }
 
     @Test
-    void queuedMailsAreAllSent() throws Exception {
+    void queuedMailsAreAllSentAndLeaveTheDefaultExecutorFree(@Qualifier("applicationTaskExecutor") AsyncTaskExecutor shared) throws Exception {
         for (int i = 0; i < 10; i++) {
             work.mail(new CompletableFuture<>());
         }
+        assertEquals("free", shared.submit(() -> "free").get());
 
         for (int i = 0; i < 5; i++) {
             List<CompletableFuture<Void>> pair = List.of(awaitBegun(), awaitBegun());
@@ -248,6 +256,17 @@ class SecuredApplicationTest {
         work.ask(new CompletableFuture<>());
         reply.complete("late");
         assertFalse(isFree("ask"));
+    }
+
+    @Test
+    void workThatOutlastsTheGraceCanStillSettle(CapturedOutput log) throws Exception {
+        work.summarize().orTimeout(1, TimeUnit.MILLISECONDS);
+        Admission admission = awaitBegun();
+        afterGrace.take().run();
+
+        admission.settle(100);
+
+        assertFalse(log.getAll().contains("cannot settle"), log.getAll());
     }
 
     @Test

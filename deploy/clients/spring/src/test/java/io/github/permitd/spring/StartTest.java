@@ -236,6 +236,12 @@ class StartTest {
         @Limit(name = "a", rate = "1/s")
         void job() {}
 
+        @Async
+        @Limit(name = "a", rate = "1/s")
+        CompletableFuture<String> answerACaller() {
+            return null;
+        }
+
         @MessageMapping("/chat")
         @Limit(name = "a", rate = "1/s")
         void answerAUser() {}
