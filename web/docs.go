@@ -60,7 +60,8 @@ func handleDocs(mux *http.ServeMux) {
 	handle("search.json", func() http.Handler { return fileHandler(".json", searchText(), "") })
 	mux.HandleFunc("GET /docs/", serveMissingPage)
 	mux.Handle("GET /docs", redirectTo("docs/"))
-	mux.Handle("GET /problems", redirectTo("docs/errors")) // A browser keeps the fragment of /problems#KIND.
+	// A browser keeps the fragment of /problems#KIND only if the redirect has none, so the kinds need a whole page.
+	mux.Handle("GET /problems", redirectTo("docs/errors"))
 }
 
 // redirectTo answers with a relative address. http.RedirectHandler would make the address absolute, which is wrong
@@ -257,7 +258,9 @@ func parse(name string) *page {
 			}
 		case *tables.TableRow: // A phone shows the cells below each other, so each cell needs its column's header.
 			header := n.Parent().PreviousSibling().FirstChild()
-			if name == "errors" { // The row of each kind has that kind as its anchor.
+			// The row of each kind has that kind as its anchor. The Markdown may have no HTML, so in a repository's
+			// viewer such a link opens the top of the page.
+			if name == "errors" {
 				n.SetAttribute("id", text.NewMultiLineValue(titleOf(n.FirstChild()), text.IdentityDecoder))
 			}
 			for cell := n.FirstChild(); cell != nil; cell, header = cell.NextSibling(), header.NextSibling() {

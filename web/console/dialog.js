@@ -2,7 +2,8 @@
 //
 // - The person learns what became of a change, with all warnings of the server, even after closing its dialog.
 // - The page shows a change immediately, even where it only polls.
-// - Only the button Cancel discards what was typed. Esc and the browser's Back leave such a dialog open.
+// - Only the button Cancel discards what was typed. Esc and the browser's Back leave such a dialog open. Esc asks no question,
+//   because a browser closes all dialogs together that were opened without a click, so a second Esc would close the form too.
 // - A dialog opens above the others. Cancel returns to the one below, and a successful change closes those too.
 import {signal} from "@preact/signals"
 import {useEffect, useId, useLayoutEffect, useRef, useState} from "preact/hooks"

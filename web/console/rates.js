@@ -17,7 +17,8 @@ export const hasBudgets = ({budgets, share_budgets: own}) => Object.keys({...bud
 
 /**
  * readableRate writes the rates in a text as they were typed. The server moves a fraction into the period, so it has 1.5/s
- * as 1/666.666667ms. It reads both forms as the same rate with the same burst.
+ * as 1/666.666667ms. It reads both forms as the same rate with the same burst. The API keeps its form, because programs read the
+ * amount as an integer.
  * @param {string} text
  */
 export const readableRate = text => text.replace(/\b(\d+)\/(\d[\d.hmµ]*s)\b/g, (rate, amount, period) => {
@@ -103,6 +104,7 @@ export function lately(history, counts, rate) {
 /**
  * rateLines turns counts into the lines of a chart, in the unit of a rate and with a line for it. Without a rate, the unit is the second.
  * Below one grant for each sample, every grant would seem to break the rate, so such a chart shows the counts themselves.
+ * As a rate, one grant in a sample would read 720 an hour, beside a limit of 2 an hour.
  * @param {History} history
  * @param {{name: string, kind?: string, values: number[]}[]} lines
  * @param {Rate} [rate]

@@ -1,4 +1,6 @@
 // Which stored versions of a policy an activation deletes. The server has this rule in policies/retention.go.
+// The dialog must name them beforehand, and a list for each inactive version in the API would grow with the square of their
+// number, in every answer. A page test compares the dialog with what the server deletes.
 
 /** @typedef {import("./rollout.js").Policy} Policy */
 /** @typedef {import("./rollout.js").Version} Version */

@@ -265,6 +265,7 @@ export const askToRollBack = askAfter(async (policy, user, forAll) => {
   const owner = await readOwner(user)
   const runsActive = versionOf(policy, user.version) === policy.versions[0]
   // The server knows only what was active before, and not what another pin has replaced.
+  // A guess could be the faulty version from which that binding was rolled back.
   const preselected = forAll?.version.sha256 ?? (runsActive && policy.rollback_sha256)
   const earlier = forAll ? [forAll.version] : earlierVersions(policy, user.version)
   const later = policy.versions.filter(v => !forAll && !earlier.includes(v) && v !== versionOf(policy, user.version))
@@ -449,6 +450,7 @@ export const askToEnforce = askAfter(async (policy, comparison) => {
   const compared = comparedPlace(bound, name)
   const Body = () => {
     // The other policy may be a guard, such as builtin:hours, which one click must not remove.
+    // Adding the shadow instead was never compared, and a copy of a policy would then apply each weight twice.
     const [place, setPlace] = useState(compared === "replace" ? undefined : compared)
     const {replaced, user, version, activates} = planFor(place)
     return html`<p>The shadow becomes a policy that decides. Leases keep the weight they have.</p>

@@ -171,7 +171,8 @@ const ratesField = ({definition}) => budgetTexts(definition).budgets
 
 /**
  * saveEdits saves the edits on top of the rate and the limit that callers name now. If the person has edited the rates
- * too, it asks once, and then saves those of the form.
+ * too, it asks once, and then saves those of the form. Callers change them without a new revision, so the PUT's condition
+ * would not notice. A rate that callers name between the read and the PUT is ignored, like one that they name just after it.
  * @param {import("./conflicts.js").Seen} seen
  * @param {Definition} edited
  */

@@ -1,4 +1,6 @@
 // Colours the blocks of code with highlight.js. A page loads only the grammars that it needs. Transcripts stay plain.
+// Highlighting on the server would add a Go dependency, while highlight.js adds only 50 KB to the binary.
+// The colours are in style.css, so they follow the console's themes.
 
 /** @type {Record<string, string[] | undefined>} The grammars that each language of the Markdown needs. */
 const grammars = {

@@ -9,7 +9,10 @@ const fillers = new Set(`a an the i my me we our us you your he she it its they 
 	how what when which if to of in into on at by as from for per with about than then and or but so up out
 	any some something anything everything somebody someone just ever really still now instead sure everyone anyone
 	use using way possible get gets got getting make want let`.split(/\s+/))
-/** Each key is a term of the manual. A query with one of the everyday words after it also searches for that term. */
+/**
+ * Each key is a term of the manual. A query with one of the everyday words after it also searches for that term.
+ * The manual says only "revoke" where readers type "kick", and no ranking can match a word that the text lacks.
+ */
 const everydayWords = {
 	acquire: "grab obtain claim",
 	authentication: "password login credentials",

@@ -7,6 +7,9 @@ import java.util.Map;
  * What the Spring Boot starter needs of the protocol. It is no part of the library's API, and may change in any
  * release.
  *
+ * <p>The fields limiter and used_follows are no options for programs. This class is public all the same, because two
+ * jars on the module path cannot share a package.
+ *
  * @hidden
  */
 public final class Limiting {
@@ -14,6 +17,9 @@ public final class Limiting {
 
     /**
      * How long a limiter's call tries to reach a server.
+     *
+     * <p>A request's timeout would not do. It counts the time in a queue, and fires after a pause of the JVM with the
+     * answer unread, so failOpen would lift the limit. The ticks know of such pauses, and cost a call no timer.
      *
      * @param millis how long the servers may be silent or unavailable; time in a queue does not count
      * @param retries whether the call goes on for that long although all servers have refused it and its wait is over

@@ -7,9 +7,13 @@ import java.util.concurrent.ConcurrentHashMap;
 /**
  * Makes the futures that {@link Lease#onLost} returns. It is safe for concurrent use.
  *
- * <p>Each caller gets its own future. A callback may block, so each future with a listener completes on its own thread.
- * A program that polls {@code onLost().isDone()} can leave a million futures without one. Those share a thread and an
- * exception, so that the loss needs no memory for them.
+ * <p>Each caller gets its own future, which it can cancel to unsubscribe. Many workers may share a lease, and if their
+ * callbacks ran one after another, the last worker would still work when the next holder begins. So each future with a
+ * listener completes on its own thread.
+ *
+ * <p>A program that polls {@code onLost().isDone()} can leave a million futures without a listener. Those share a
+ * thread and an exception, so that no stack traces fill the heap at the loss. Weak references would free those futures,
+ * but also one that the program has only passed to CompletableFuture.anyOf, which would never hear of the loss.
  */
 final class LossSignal {
     private final CompletableFuture<LeaseLostException> loss;

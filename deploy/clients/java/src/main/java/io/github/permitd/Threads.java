@@ -14,7 +14,8 @@ import java.util.concurrent.TimeUnit;
  * client is closed.
  *
  * <p>At a limit of processes, starting a thread throws an OutOfMemoryError. A task is then tried again later, because a
- * lost task would hang a call, and the error would end the JDK's HTTP client permanently.
+ * lost task would hang a call, and the error would end the JDK's HTTP client permanently. Running the task in the
+ * caller instead would let a program's callback block the event loop.
  */
 final class Threads {
     private static final long IDLE_MS = 60_000;

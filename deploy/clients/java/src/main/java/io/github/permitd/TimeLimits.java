@@ -8,6 +8,9 @@ package io.github.permitd;
  * about to leave, and each grant would meet a cancel. So the request asks to wait for only 0.9 s. The {@link Waiter}
  * ignores the refusal at that time, and the call ends at its timeout. A request that has met a short queue asks again
  * for the rest of its time instead, and the next calls ask for all of their time at once.
+ *
+ * <p>Only {@link Request#timeout} ends a wait early in this way. The duration of tryAcquire is a wait, which the server
+ * ends by itself. A future's orTimeout comes too late, because the request is already on its way.
  */
 final class TimeLimits {
     /** After the end of the wait, a server gets this long to respond. It may look for a leader for 10 s. */

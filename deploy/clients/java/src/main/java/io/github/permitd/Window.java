@@ -18,6 +18,9 @@ import java.util.Queue;
  * <p>A busy program and a slow link delay markers too, and holding requests back would only make their calls fail. So a
  * marker counts as late only if the clock in its pong shows that it was read late. And a delay that remains at the
  * smallest size is the link's.
+ *
+ * <p>No timer lets requests pass, because that would keep feeding a server that has stopped reading.
+ * server/client/RATIONALE.md has the other reasons for these rules.
  */
 final class Window {
     // This is the size outside a spike.
@@ -118,7 +121,8 @@ final class Window {
 
     /**
      * Has the call send a further attempt, which passes all first attempts and ignores a spike. Only the calm size
-     * limits it, so that a release need not wait behind 100,000 attempts after a reconnect.
+     * limits it, so that a release need not wait behind 100,000 attempts after a reconnect. The protocol would
+     * let them all pass, but that release would then wait for seconds, and time out.
      */
     void sendAgain(Entry call) {
         repeats.add(call);
