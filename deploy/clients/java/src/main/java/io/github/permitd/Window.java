@@ -121,8 +121,8 @@ final class Window {
 
     /**
      * Has the call send a further attempt, which passes all first attempts and ignores a spike. Only the calm size
-     * limits it, so that a release need not wait behind 100,000 attempts after a reconnect. The protocol would
-     * let them all pass, but that release would then wait for seconds, and time out.
+     * limits it, so that a release need not wait behind 100,000 attempts after a reconnect. The protocol would let them
+     * all pass, but that release would then wait for seconds, and time out.
      */
     void sendAgain(Entry call) {
         repeats.add(call);
