@@ -2,9 +2,8 @@ package io.github.permitd.spring;
 
 import io.github.permitd.Permitd;
 import io.github.permitd.Request;
+import jakarta.servlet.Filter;
 import jakarta.servlet.http.HttpServletRequest;
-import jakarta.servlet.http.HttpServletResponse;
-import java.io.IOException;
 import java.security.Principal;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
@@ -14,6 +13,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.task.ThreadPoolTaskExecutorBuilder;
+import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
@@ -76,6 +76,19 @@ class SecuredApplication {
     @Bean(defaultCandidate = false)
     Executor mail(ThreadPoolTaskExecutorBuilder builder) {
         return builder.build();
+    }
+
+    /** Answers outside Spring MVC, which would clear the response's buffer by itself. */
+    @Bean
+    FilterRegistrationBean<Filter> download(Work work) {
+        var download = new FilterRegistrationBean<Filter>((_, response, _) -> {
+            response.setContentLength(2);
+            response.getOutputStream().write('o');
+            work.sms();
+            response.getOutputStream().write('k');
+        });
+        download.addUrlPatterns("/public/download");
+        return download;
     }
 
     static class Plans {
@@ -201,14 +214,6 @@ class SecuredApplication {
             } catch (RefusedException refusal) {
                 throw new CompletionException(refusal);
             }
-        }
-
-        @GetMapping("/public/download")
-        void download(HttpServletResponse response) throws IOException {
-            response.setContentLength(2);
-            response.getOutputStream().write('o');
-            work.sms();
-            response.getOutputStream().write('k');
         }
 
         /** The response times out as soon as the container looks. */

@@ -207,7 +207,7 @@ class SecuredApplicationTest {
     }
 
     @Test
-    void aRefusalReplacesWhatARouteHasBegunToWrite() {
+    void aRefusalReplacesWhatAFilterHasBegunToWrite() {
         assertEquals(PROBLEM, summary(second(request("/public/download"))));
     }
 
@@ -217,7 +217,8 @@ class SecuredApplicationTest {
     }
 
     @Test
-    void queuedMailsAreAllSentAndLeaveTheDefaultExecutorFree(@Qualifier("applicationTaskExecutor") AsyncTaskExecutor shared) throws Exception {
+    void queuedMailsAreAllSentAndLeaveTheDefaultExecutorFree(
+            @Qualifier("applicationTaskExecutor") AsyncTaskExecutor shared) throws Exception {
         for (int i = 0; i < 10; i++) {
             work.mail(new CompletableFuture<>());
         }
