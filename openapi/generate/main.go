@@ -202,7 +202,9 @@ func completeBody(doc *openapi3.T, op *openapi3.Operation) {
 		doc.Components.Schemas["activateRequest"] = activate.NewRef()
 		body.Content["application/json"].Schema = openapi3.NewSchemaRef("#/components/schemas/activateRequest", activate)
 		// OpenAPI Generator takes the parameter's type from the first media type, which is this one. The format byte
-		// gives string in Go, and bytes or str in Python: see server/RATIONALE.md.
+		// gives string in Go, and bytes or str in Python, where a module needs _content_type="application/wasm". Go
+		// programs pass both bodies as a string, so an object or an untyped schema would break them, and the format
+		// binary would make Go take a file.
 		either := openapi3.NewBytesSchema()
 		either.Description = "Either body as it is, without base64. The JSON may be quoted as a JSON string."
 		body.Content["*/*"] = openapi3.NewMediaType().WithSchema(either)

@@ -16,6 +16,10 @@ const (
 //
 // It has a lane for each priority that waits, with the oldest request first. No lane is empty. So only the first
 // requests of the lanes are compared, and none in a program that uses no priorities.
+//
+// Under a lasting load of urgent calls, a heap would bury the ordinary calls whose callers have left, and they would
+// fill the memory. Serving the newest request first would starve the first calls of a burst, and break the order of a
+// client's calls.
 type backlog [][]*Lease
 
 func (b *backlog) count() (n int) {

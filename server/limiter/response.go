@@ -83,7 +83,9 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return held, buffers, nil
 }
 
-// finish keeps a response from looking complete if the permit was lost. The handler must have returned.
+// finish keeps a response from looking complete if the permit was lost. The handler must have returned. A handler that
+// sees its context end usually just returns, and net/http would then end the body normally. Admit cannot do this,
+// because it does not see the handler return.
 func (w *responseWriter) finish() {
 	cause := w.admission.lost()
 	if cause == nil || w.hijacked {

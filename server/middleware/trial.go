@@ -12,7 +12,7 @@ const burstsMax = 10_000
 //
 // Say the burst is 5,000, and a call is estimated at 8,192. An enforced semaphore refuses that cost, and cutToBurst
 // asks again with 5,000. One that observes grants it and counts it as over the limit, so the estimate must be cut
-// beforehand.
+// beforehand. The burst is learned from a tenant's first call, which may therefore count as over the limit.
 //
 // The zero value is ready, and safe for concurrent use.
 type trialBursts struct {

@@ -9,6 +9,9 @@ import (
 // nesting finds the holders that are themselves waiting. If a job holds db and then waits for gpu, its request for gpu
 // is nested in its lease of db. permitd run names such outer leases in the request's NestedIn. For other requests,
 // nesting guesses from equal holder names. A caller can forge both, so they count only for leases of the same user.
+//
+// The guess misses programs that pass no holder name. A job's id could not replace NestedIn, because two parallel runs
+// in one job do not wait for each other.
 type nesting struct {
 	// waits has all waiting requests that the asker sees.
 	waits []programWait

@@ -9,6 +9,10 @@ import (
 // Go collects garbage whenever the heap has grown by some percent. A busy server with 10 MiB of state would collect
 // twenty times a second, although memory is plentiful. So a heap may also grow by as much as the process has allocated
 // in the last 2 s, up to garbageMax. An idle server allocates next to nothing, and stays small.
+//
+// A fixed, higher percentage would waste memory on a large state. A fixed allowance would keep an idle server large,
+// because Go returns only the memory above the heap's goal. The allowance adds nothing once a fifth of the limit is in
+// use.
 
 const (
 	// growthPercent is how far a large or idle heap grows. It needs less memory than Go's 100.

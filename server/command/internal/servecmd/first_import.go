@@ -12,6 +12,9 @@ const firstImportWaitMax = 10 * time.Second
 // firstImport tracks the import of --declare into a store that was never used. Acquires must wait for that import. Say
 // the file limits db to 2, but a job with --limit 50 comes first. Then 50 jobs could start before the import.
 // It is safe for concurrent use.
+//
+// Refusing those acquires would fail jobs that merely came early. They wait in the leader's loop, which the requests of
+// all routes and servers pass, and the leader fails /readyz meanwhile.
 type firstImport struct {
 	mu sync.Mutex
 	// ended is nil unless the import is under way.

@@ -66,8 +66,8 @@ func (p Patience) Ask(
 }
 
 // silence ends a request to which permitd says nothing. It adds up several steps, and is no single timeout. Say the
-// process is paused for 10 s while the answer lies unread in the socket. A timeout would then report an outage, and
-// failing open would lift the limit.
+// process is paused for 10 s, by a hypervisor or a container's quota, while the answer lies unread in the socket. A
+// timeout would then report an outage, and failing open would lift the limit.
 type silence struct {
 	limit  time.Duration
 	cancel context.CancelCauseFunc
