@@ -174,7 +174,7 @@ type HistoryEntry struct {
 	Outcome string `json:"outcome" enums:"held,released,expired,broken,deleted,shrunk"`
 	// True if the holder was told to stop.
 	Revoked bool `json:"revoked,omitempty"`
-	// The reason that was given for revoking or breaking the lease.
+	// The reason that was given for revoking or breaking the lease. An expired lease has one if no poller collected it.
 	Reason string `json:"reason,omitempty"`
 }
 
