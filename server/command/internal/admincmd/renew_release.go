@@ -139,7 +139,8 @@ func retry[T any](ctx context.Context, mayWorkLater func(error) bool, call func(
 }
 
 // releaseMayWorkLater reports whether a release that failed with err is worth retrying. A 404 from a reverse proxy
-// counts as temporary, because whoever has a lease has reached permitd before.
+// counts as temporary, because whoever has a lease has reached permitd before. A wrong URL then costs 20 s, whereas a
+// lost release would block the permits for their whole TTL.
 func releaseMayWorkLater(err error) bool {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		notFoundByProxy := p.Status == http.StatusNotFound && p.Kind == client.KindUnexpected
