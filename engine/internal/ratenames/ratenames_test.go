@@ -16,3 +16,16 @@ func TestTheMemoryOfForgottenNamesIsBounded(t *testing.T) {
 		}
 	}
 }
+
+// anna makes one call at each of two visits, and her name leaves after each. The second visit makes her a regular.
+func TestAVisitorWhoReturnsOutlastsAFlood(t *testing.T) {
+	var room Room
+	room.Remember("login/anna", false /* isRegular */, 100)
+	room.Remember("login/anna", false /* isRegular */, 100)
+	for i := range 1000 {
+		room.Remember(fmt.Sprint("login/", i), false /* isRegular */, 100)
+	}
+	if !room.Remembers("login/anna") {
+		t.Error("login/anna is forgotten after a flood of one-time visitors, want it remembered")
+	}
+}
