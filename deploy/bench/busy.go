@@ -38,7 +38,7 @@ func (b *bench) stopFollowerOfBusyLeader(count int, cert certificate) {
 	env := []string{fmt.Sprint("GOMAXPROCS=", *busyThreads)}
 	leader := b.launch(&process{program: *stormProgram, tls: cert.clientTLS, env: env}, "serve", flags)
 	follower := b.launch(&process{program: *stormProgram, tls: cert.clientTLS, env: env}, "serve", flags)
-	holders := b.startFlood([]*process{follower, leader}, cmp.Or(*stormHolders, count), usualTTL, "-ca="+cert.file)
+	holders := b.connectHolders([]*process{follower, leader}, cmp.Or(*stormHolders, count), usualTTL, "-ca="+cert.file)
 	callers := make([]*leanCaller, *busyCallers)
 	pair := func(i int) (granted bool) {
 		lease, granted := callers[i].post(fmt.Sprintf("/v1/semaphores/bench%d/acquire", i), "limit=100")

@@ -20,8 +20,8 @@ func (b *bench) policyFailover() {
 	b.checkTime(3.5, b.failovers(servers, syscall.SIGKILL).quantile(1).Seconds(), "s")
 }
 
-// failovers sends signal to the current leader three times, and restarts that replica each time. For each failover, it
-// returns the longest time that a pair of acquire and release took through the other replica.
+// failovers sends signal to the current leader three times, and restarts that server each time. For each failover, it
+// returns the longest time that a pair of acquire and release took through the other server.
 func (b *bench) failovers(servers [2]*process, signal syscall.Signal) (pauses timings) {
 	for range 3 {
 		leader, other := servers[0], servers[1]

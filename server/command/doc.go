@@ -12,12 +12,17 @@
 //	admincmd    all others, which call a server and print its answer: ps in ps.go, resume in pause_resume.go
 //	declare     the work of import, export and serve --declare
 //	cli         what they all share: exit codes, flags, the connection to a server, and output
+//	job         the processes of run's job: starting, signalling and waiting for them
+//	proxy       the reverse proxy that proxycmd configures
+//	memlimit    the memory that the system allows this process
+//	format1     the conversion of a store from storage format 1
 //
-// Imports go one way: from this package to tree, on to the packages of the commands, and from these to declare and cli.
+// Imports go one way: from this package to tree, on to the packages of the commands, and from these to the others.
 // The packages of the commands do not import each other, except that policycmd uses admincmd to change and print a
 // semaphore.
 //
-// The folder tests has the tests that run whole command lines. A test of a single function is beside that function.
+// The folder clitests has the tests that run whole command lines. They need the whole program, which Go would link
+// again for each package if they were beside the commands. A test of a single function is beside that function.
 //
 // # The way of one command
 //

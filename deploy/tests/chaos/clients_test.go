@@ -16,7 +16,7 @@ const (
 	ttlMin         = 2 * time.Second
 	waitMax        = 2 * time.Second
 	requestTimeout = 5 * time.Second // for a request over REST
-	tries          = 3               // for a request over REST, each at any replica
+	tries          = 3               // for a request over REST, each at any server
 )
 
 // work takes permits again and again, over the lease channel or over REST.
@@ -63,7 +63,7 @@ func (w *world) work(ctx context.Context, rng *rand.Rand, id int) {
 // takeFunc asks for a lease, works under it for the time hold, and adds it to the history.
 type takeFunc func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error
 
-// polling returns a takeFunc that calls take again and again with a Stay, each time at any replica. Some polls leave
+// polling returns a takeFunc that calls take again and again with a Stay, each time at any server. Some polls leave
 // out their place, and some pollers never come back.
 func (w *world) polling(take takeFunc) takeFunc {
 	return func(rng *rand.Rand, l lease, request client.Request, hold time.Duration) error {

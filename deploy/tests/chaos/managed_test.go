@@ -18,7 +18,7 @@ import (
 )
 
 // managed is Redis as a cloud offers it: a primary with default settings and a standby behind one address, without
-// CONFIG, and with a password that changes. Each replica of permitd has its own user, login file and view of the
+// CONFIG, and with a password that changes. Each permitd server has its own user, login file and view of the
 // address.
 type managed struct {
 	w                *world
@@ -39,7 +39,7 @@ type route struct {
 // passwordPrefix begins all passwords, so that a test can look for them.
 const passwordPrefix = "s3cret-"
 
-// startOnManagedRedis starts all processes, with so many replicas.
+// startOnManagedRedis starts all processes, with so many servers.
 func (w *world) startOnManagedRedis(count int) *managed {
 	args := []string{
 		"--save", "3600 1 300 100 60 10000", // Package redistest turns this default off.
@@ -60,7 +60,7 @@ func (w *world) startOnManagedRedis(count int) *managed {
 		return m.links[route{name, m.leadsTo[name]}]
 	})
 	for i := range count {
-		name := fmt.Sprintf("replica%d", i)
+		name := fmt.Sprintf("server%d", i)
 		for _, s := range []*redistest.Server{m.primary, m.standby} {
 			m.links[route{name, s}] = w.newLink(name+"-"+s.Addr, s.Addr)
 		}
@@ -110,7 +110,7 @@ func (m *managed) replicate() {
 // detach lets the standby miss all further writes.
 func (m *managed) detach() { m.standby.Do("REPLICAOF", "NO", "ONE") }
 
-// promote makes the standby the primary. The address changes for the replica first, and after lag for the others.
+// promote makes the standby the primary. The address changes for the server first, and after lag for the others.
 func (m *managed) promote(lag time.Duration, first int) {
 	m.detach()
 	m.primary, m.standby = m.standby, m.primary
@@ -129,13 +129,13 @@ func (m *managed) restart(s *redistest.Server) {
 
 var runID = regexp.MustCompile(`run_id:(\w+)`)
 
-// settle waits until the replicas grant again, and the standby follows.
+// settle waits until the servers grant again, and the standby follows.
 func (m *managed) settle() {
 	m.awaitGrants()
 	m.replicate()
 }
 
-// awaitGrants waits until the replicas have held an election on the primary, and each has granted a permit.
+// awaitGrants waits until the servers have held an election on the primary, and each has granted a permit.
 func (m *managed) awaitGrants() {
 	began := time.Now()
 	run := runID.FindStringSubmatch(fmt.Sprint(m.primary.Do("INFO", "server")))[1]
@@ -155,11 +155,11 @@ func (m *managed) awaitGrants() {
 			m.w.t.Fatalf("%s after the fault: got %v, want a grant and its release, without a pause", r.name, err)
 		}
 	}
-	m.w.logEvent("all replicas grant again after %v", time.Since(began).Round(time.Millisecond))
+	m.w.logEvent("all servers grant again after %v", time.Since(began).Round(time.Millisecond))
 }
 
-// faults are what such a service does now and then. None of them may make grants pause. In one of them, some replicas
-// find the new primary later by dnsLag. Replicas wait 5 s for each other, so the rest is the margin for a busy machine.
+// faults are what such a service does now and then. None of them may make grants pause. In one of them, some servers
+// find the new primary later by dnsLag. Servers wait 5 s for each other, so the rest is the margin for a busy machine.
 func (m *managed) faults(dnsLag time.Duration) []fault {
 	// failOver ends a fault in which the old primary has been killed or paused.
 	failOver := func(lag time.Duration, first int) func() {
@@ -182,7 +182,7 @@ func (m *managed) faults(dnsLag time.Duration) []fault {
 		func(w *world, rng *mathrand.Rand) (string, func()) {
 			m.primary.Kill()
 			first := rng.IntN(len(w.servers))
-			what := fmt.Sprintf("replica%d will find the new primary %v before the others; the old is down",
+			what := fmt.Sprintf("server%d will find the new primary %v before the others; the old is down",
 				first, dnsLag)
 			return what, failOver(dnsLag, first)
 		},

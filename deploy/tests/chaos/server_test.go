@@ -33,7 +33,7 @@ type server struct {
 	args   []string
 	starts int
 
-	// advertise is the address at which the other replicas reach this one.
+	// advertise is the address at which the other servers reach this one.
 	advertise string
 	// front is the address that leads here over the clients' faulty link.
 	front string
@@ -41,11 +41,11 @@ type server struct {
 	client, remote *client.Client
 }
 
-// newServer makes a replica whose nodes have these URLs.
+// newServer makes a server whose nodes have these URLs.
 func (w *world) newServer(i int, urls ...string) *server {
-	r := &server{Server: launch.NewServer(w.t), w: w, name: fmt.Sprintf("replica%d", i)}
+	r := &server{Server: launch.NewServer(w.t), w: w, name: fmt.Sprintf("server%d", i)}
 	r.LogFile = filepath.Join(w.dir, r.name+".log")
-	// A link accepts connections even when its replica is dead. So that some are refused, the first replica has none.
+	// A link accepts connections even when its server is dead. So that some are refused, the first server has none.
 	r.advertise = r.Addr
 	if i > 0 {
 		others := w.newLink("others-"+r.name, r.Addr)

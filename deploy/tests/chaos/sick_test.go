@@ -108,7 +108,7 @@ type sickPair struct {
 func newSickPair(t *testing.T, startStore func(*world), sickIsOld bool) *sickPair {
 	p := &sickPair{world: newWorld(t)}
 	startStore(p.world)
-	p.addServer() // The first replica stays unused, because the others reach it without a link.
+	p.addServer() // The first server stays unused, because the others reach it without a link.
 	p.sick, p.healthy = p.addServer(), p.addServer()
 	if p.scheme == sentinelScheme {
 		p.sick.args = append(p.sick.args, "--accept-failover-risk")
@@ -124,7 +124,7 @@ func newSickPair(t *testing.T, startStore func(*world), sickIsOld bool) *sickPai
 	return p
 }
 
-// startSentinelNode starts one node that Sentinels name. They name its entrance, so the replicas use their links.
+// startSentinelNode starts one node that Sentinels name. They name its entrance, so the servers use their links.
 func (w *world) startSentinelNode() {
 	w.startNodes(1, 3)
 	sentinels := redistest.StartSentinels(w.t, &redistest.Server{Addr: w.entrances[0]})

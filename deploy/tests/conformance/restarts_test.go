@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	length  = flag.Duration("time", 0, "how long replicas are restarted in turn; each is at least twice")
+	length  = flag.Duration("time", 0, "how long servers are restarted in turn; each is at least twice")
 	clients = flag.Int("clients", 5, "how many there are in each language")
 )
 
@@ -27,8 +27,8 @@ const restartEvery = 2 * time.Second
 // threads. With too many clients, it cannot reconnect them between two restarts, and their leases rightly expire.
 const clientsPerPython = 25
 
-// flood is what all clients know together.
-type flood struct {
+// fleet has the state that all clients share.
+type fleet struct {
 	*testing.T
 	limit    int
 	file     string // for the judge
@@ -41,7 +41,7 @@ type flood struct {
 	slots map[int]string // has the name of each slot's holder
 }
 
-// The replicas begin as the last release, so the first two restarts are a rolling upgrade.
+// The servers begin as the last release, so the first two restarts are a rolling upgrade.
 func TestNobodyLosesALeaseWhenServersAreUpgradedAndRestartedInTurn(t *testing.T) {
 	testenv.Need(t, node, python)
 	needJava(t)
@@ -55,7 +55,7 @@ func TestNobodyLosesALeaseWhenServersAreUpgradedAndRestartedInTurn(t *testing.T)
 		servers[i].program = current
 	}
 
-	c := &flood{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
+	c := &fleet{T: t, limit: *clients, file: workFile(t), slots: map[int]string{}}
 	var work sync.WaitGroup
 	for _, language := range []string{"Go", "Java", "JavaScript in Node", "Python with asyncio"} {
 		newest := actors[language].start(t)
@@ -96,7 +96,7 @@ func TestNobodyLosesALeaseWhenServersAreUpgradedAndRestartedInTurn(t *testing.T)
 }
 
 // try takes a semaphore that nobody else uses, again and again. A permit that is stranded fails the next try.
-func (c *flood) try(a *actor, name string) {
+func (c *fleet) try(a *actor, name string) {
 	begun := sync.OnceFunc(func() { c.triers.Add(1) })
 	for ; !c.over.Load(); time.Sleep(20 * time.Millisecond) {
 		k := a.acquire(name, strings.Fields(name)[0], client.Request{Limit: 1, Wait: client.NoWait})
@@ -113,8 +113,8 @@ func (c *flood) try(a *actor, name string) {
 	}
 }
 
-// work takes a permit again and again. It holds some for a moment, and others until a replica has restarted.
-func (c *flood) work(a *actor, name string) {
+// work takes a permit again and again. It holds some for a moment, and others until a server has restarted.
+func (c *fleet) work(a *actor, name string) {
 	for !c.over.Load() {
 		k := a.work(name, "load", client.Request{Limit: c.limit}, c.file)
 		lease, ok := k.wait("granted")

@@ -155,7 +155,7 @@ func holdPastFrozenServer(t *testing.T, a *actor) {
 	if took >= spare {
 		t.Errorf("the client reached the standby after %v, want that within its spare time of %v", took, spare)
 	}
-	// Needless parallel dials would add to the load of a flood. But a client that was held up may need them by now.
+	// Needless parallel dials would add to the load of many clients. But a client that was held up may need them by now.
 	dialledAt := cmp.Or(frozenDialledAt.Load(), last.dialledAt.Load())
 	mayHurry := a.mayBeHidden || workEndsAt.Sub(*dialledAt) < hurryBelow
 	if !mayHurry && took < dialTimeMin {

@@ -189,7 +189,8 @@ func textIn(n ast.Node) string {
 			return textIn(n.X) + textIn(n.Y)
 		}
 	case *ast.CallExpr:
-		if f, ok := n.Fun.(*ast.SelectorExpr); ok && nameOf(f.X) == "shellword" && strings.HasPrefix(nameOf(f), "Command") {
+		f, ok := n.Fun.(*ast.SelectorExpr)
+		if ok && nameOf(f.X) == "shellword" && strings.HasPrefix(nameOf(f), "Command") {
 			words := []string{"`permitd"}
 			for _, arg := range n.Args {
 				words = append(words, textIn(arg))

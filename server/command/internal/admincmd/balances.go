@@ -83,7 +83,7 @@ func NewBalances() *cobra.Command {
 	return cmd
 }
 
-// readBalances returns the balances of the tenants of the semaphore name, or only of the tenant share if that is set.
+// readBalances returns the balances of the tenants of the semaphore name, or only those of tenant if that is set.
 // If name is not a semaphore but a template's pattern, it returns the balances of that template's semaphores.
 func readBalances(
 	ctx context.Context, c *client.Client, name, tenant string,

@@ -52,9 +52,9 @@ func (o Owner) Relation() Relation {
 	return o.relation(r.read())
 }
 
-// Tenant adds this process to the roster, so that the job waits for it, even after an exec. It reports false if this
+// Share adds this process to the roster, so that the job waits for it, even after an exec. It reports false if this
 // process is no longer a Member. If the roster cannot be opened, Share still succeeds, but the job does not wait.
-func (o Owner) Tenant() bool {
+func (o Owner) Share() bool {
 	r := lockRoster(o.Roster)
 	defer r.close()
 	entries := r.read()

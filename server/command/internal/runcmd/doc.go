@@ -1,5 +1,5 @@
-// Package runcmd is permitd run, which holds permits while a job runs. Package job in server/internal starts and
-// signals the job's processes.
+// Package runcmd is permitd run, which holds permits while a job runs. Package job starts and signals
+// the job's processes.
 //
 //	run.go           from the wait for permits to the exit code of the job
 //	environment.go   the job's variables and its report
