@@ -14,6 +14,30 @@ import (
 // An operator who runs Move knows that the data is on the old nodes. A server that is configured with both lists does
 // not. It may be the first to restart, or the last, or it may start a week after somebody has moved the data back. So
 // it reads the labels (label.go) of both lists, and this file decides from them whether Move is safe and needed.
+//
+// A list is in service if most of its nodes say so. It was never used if it has never granted anything. Definitions are
+// no sign of use, because a server may import them at a trial start.
+//
+// EnsureMoved moves the data if the old list is in service and the new nodes are empty, or if their move is unfinished.
+// It finishes a move even if the new list is in service. A mover that was killed in its last step can leave one of
+// three nodes locked out, and that cluster would not survive the loss of a node.
+//
+// It lets the server start without a move if the new list is in service, and the old store says that it was moved
+// there. It also does so, with a warning, in these cases:
+//
+//   - Both lists name the same store, as after a change of the password.
+//   - The new list is in service and has most of the old nodes, as after adding nodes or with swapped lists.
+//   - The new list is in service and has been used, while the old store is empty, silent or says something else.
+//
+// It returns ErrTooFewAnswer if too few nodes can be read, or a new node is down before the move. It also does so if
+// the new list is in service but was never used, and the old store cannot be read. It refuses in these cases:
+//
+//   - The new list is in service but was never used, and the old store does not say that it was moved there.
+//   - Both lists are in service, as two clusters.
+//   - The data has moved away from the new nodes, or most of them were emptied after the move.
+//   - A new node belongs to another cluster or application, is listed twice, or is full before the move.
+//   - Both stores are empty, even if they are the same. An operator who changes the key prefix, and forgets to name the
+//     old prefix, would otherwise get a second cluster beside the first.
 
 const (
 	// stragglerTimeout is how long a survey waits for the remaining nodes once it has the answers that it needs.

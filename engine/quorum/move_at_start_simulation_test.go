@@ -20,8 +20,8 @@ import (
 )
 
 // This simulation gives an old and a new store a random past, and starts servers on them while nodes are slow, silent
-// or full, or refuse the login. allowedOutcomes is the table in server/command/RATIONALE.md. Whatever that
-// table says, checkStart also requires that no start makes a second cluster serve, or loses the data.
+// or full, or refuse the login. allowedOutcomes has the rules at the top of move_at_start.go. Whatever
+// they say, checkStart also requires that no start makes a second cluster serve, or loses the data.
 
 const (
 	pastsPerSeed  = 10
@@ -218,7 +218,7 @@ const (
 	waits  = "waits"
 )
 
-// allowedOutcomes returns the row of the manual's table that applies, and what the server may do then.
+// allowedOutcomes returns the rule that applies, and what the server may do then.
 func (s *twoStores) allowedOutcomes(old, next storeView) (row string, outcomes []string) {
 	inThisMove := func(n nodeView) bool {
 		return n.list == old.list && strings.HasSuffix(n.status, " to "+next.destination)

@@ -15,9 +15,14 @@ import (
 // the permits decides whether work may start, the lease ends instead, and the second job is a new request (startAnew).
 // Charging the old lease again would need a second way to wait for tokens, to change a weight and to change a slot. A
 // second call without an exclusive key stays a retry, because programs hand a lease on in that way.
+//
+// If a policy denies the second job, the old lease stays until its TTL is over. Under MinHold, the old job's permit
+// cools as after any other lease.
 
 // TakeoverDelay is how long a holder with Acquire.ExclusiveKey has to reconnect, from when another call first asks for
-// its key.
+// its key. A dead process and a reset connection look alike, so without the delay a second job would take the lease at
+// every reset. The delay begins only with that call, because until then a failover or a dead proxy may have kept both
+// jobs away. Waiting for the TTL would always be safe, but a key exists to avoid that wait.
 const TakeoverDelay = 3 * time.Second
 
 // exclusiveKey is a request's state for Acquire.ExclusiveKey. With the zero value, any call with the key may take over.

@@ -139,6 +139,9 @@ func (b *requestBody) fill(filled func()) {
 // Say a caller sends 3 MiB, and gives up while it waits for a permit. The buffer has 1 MiB, and the close is stuck
 // behind the 2 MiB in the sockets. So checkCallerLeft reads up to socketBytesMax more, for at most halfCloseWait. These
 // bytes count in total until Close. The check is skipped if total could exceed bufferedBytesMax.
+//
+// Without the check, callers that gave up long ago would each use a permit, and starve those that still wait. Cutting
+// their upload short would not help, because Flask under gunicorn processes the part as if it were the whole body.
 func (b *requestBody) checkCallerLeft(total *atomic.Int64) error {
 	b.mu.Lock()
 	full := b.buffer.Len() > readAheadBytesMax

@@ -10,7 +10,9 @@ import (
 )
 
 // An empty value usually comes from an unset variable of a script. Most flags then only get a warning. But a server
-// must not run without a setting that protects it or chooses its store.
+// must not run without a setting that protects it or chooses its store. So an empty flag is refused wherever its
+// default is less safe or another store, also by proxy, move and restore. Of the variables, only an empty PERMITD_REDIS
+// or PERMITD_TOKENS is refused, since the server would grant from its own store, or to everybody.
 
 // RefuseEmptyFlags returns an error for each of the named flags that was given an empty value. An empty variable counts
 // as unset, because charts pass optional settings in that way. Names that the command lacks are ignored.

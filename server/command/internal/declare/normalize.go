@@ -17,6 +17,7 @@ import (
 )
 
 // normalize returns a definition as the server would answer with it, or the *client.Problem with which it would refuse.
+// It runs the server's own code, or else 60s and 1m would differ.
 func normalize(d client.Definition) (normal client.Definition, err error) {
 	text, err := json.Marshal(d)
 	if err != nil {

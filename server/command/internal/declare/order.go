@@ -80,7 +80,9 @@ func inRemovalOrder(semaphores, templates []*removal) []*removal {
 }
 
 // sortTopologically returns items in their order, except that each comes after the templates that must precede it. So
-// the report of an import keeps its order where no patterns overlap. The templates must be among the items.
+// the report of an import keeps its order where no patterns overlap. The templates must be among the items. Sorting all
+// templates by precedence would be safe too, but an import prints each write immediately, and a list sorted by the
+// length of its patterns is hard to review.
 func sortTopologically[T any](items, templates []*T, precedes func(template, item *T) bool) (sorted []*T) {
 	visited := map[*T]bool{}
 	var visit func(*T)

@@ -7,7 +7,9 @@ import "time"
 // A leftover is a process that outlives the command. Nothing tells an upload from a watchdog's sleep, so after a
 // success no leftover gets a signal. The job waits for them for the grace period, and then leaves them running.
 
-// awaitLeftovers is Advance for a command that has succeeded. The grace period stands still while a sharer runs.
+// awaitLeftovers is Advance for a command that has succeeded. The grace period stands still while a sharer runs. That
+// sharer's command may leave a process such as the gzip of `tee >(gzip)`. The period does not begin again, or a poller
+// that starts a sharer every few seconds would keep the permits forever.
 func (j *Job) awaitLeftovers(grace time.Duration) (over bool) {
 	j.leftovers = nil
 	j.tree.forgetEndedGroup()

@@ -17,14 +17,15 @@ import (
 // A sharer is a process of the job that was started through permitd run --reentrant, and so relies on the job's
 // permits. A job lasts until its sharers have ended. They announce themselves in a file, the roster. Each sharer adds
 // itself, and the outer permitd run marks the roster as Closed when no sharer is left. Both do that under a file lock,
-// so a sharer is either waited for or learns that it is too late.
+// so a sharer is either waited for or learns that it is too late. A pipe or a lock that sharers hold would not do,
+// because their daemons would inherit it, and the job would wait forever.
 
 // roster is the open file. If that could not be opened, as on a read-only file system, the roster stays empty.
 type roster struct{ file *os.File }
 
 // rosterEntries is what a roster says, as JSON.
 type rosterEntries struct {
-	// Command is the command's pid.
+	// Command is the command's pid, which is not yet known when the command's environment is made.
 	Command int `json:"command"`
 	// Sharers has the start times by pid.
 	Sharers map[int]string `json:"sharers,omitempty"`

@@ -89,6 +89,9 @@ func (p *Proxy) adminHandler() http.Handler {
 			func() float64 { return float64(p.limiter.KeptPermits()) }),
 		flag("permitd_proxy_local_fallback",
 			"1 while the proxy serves without permitd, because permitd is unavailable.", p.limiter.Bypassing),
+		// The alert needs this counter. After one outage of 15 s, three long calls may end in three different minutes,
+		// and so look like three outages. The time at which a request gets its local place is no better, because it may
+		// have waited for one of those calls.
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "permitd_proxy_fallback_requests_total",
 			Help: "Requests that fell back to --local-limit because permitd was unavailable. A request counts at that moment, and not when it ends.",

@@ -59,6 +59,11 @@ func (c *callerConn) Read(p []byte) (int, error) {
 
 // CloseWrite lets half-closes pass through a tunnel, and an early response reach a caller that is still sending.
 // A tunnel calls it after the upstream's last byte, and keeps its permit until a read from the caller fails.
+//
+// In some protocols the upstream closes its sending side first, and reads on. The timeout begins when the kernel has
+// taken the last byte, so a slow reader that sends a ping later is reset, and loses what was still buffered. Waiting
+// for delivery would need a different query of the send buffer on each operating system. The middleware cannot do this,
+// because a handler may depend on the type of a hijacked connection.
 func (c *callerConn) CloseWrite() error {
 	c.limitReads()
 	if conn, ok := c.Conn.(interface{ CloseWrite() error }); ok {

@@ -56,7 +56,8 @@ type Source struct {
 var factorAtEnd = regexp.MustCompile(`^(.*)\*([-+]?\.?[0-9][^*]*)$`)
 
 // ParseSources parses used, which maps each budget to header:NAME, json:FIELD or a Part. NAME and FIELD may end in
-// *FACTOR. For example, usd=json:usage.cost*1000000 charges the budget usd a million times the field usage.cost.
+// *FACTOR. For example, usd=json:usage.cost*1000000 charges the budget usd a million times the field usage.cost. A Part
+// takes no factor, which would put its usage into another unit than its estimate.
 func ParseSources(used map[string]string) (sources []Source, err error) {
 	for budget, text := range used {
 		source, factorText := text, "1"
