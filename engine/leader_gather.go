@@ -9,7 +9,7 @@ import (
 	"github.com/permitd/permitd/engine/quorum"
 )
 
-// Most waiters are not stored, so a new leader begins without them and the servers resend them. If it granted at once,
+// The nodes store no queue, so a new leader begins without waiters and the servers resend them. If it granted at once,
 // the server that reconnects first would win, whoever had waited longest. So a leadership begins with a short
 // gathering, in which semaphores that had waiters grant nothing.
 //

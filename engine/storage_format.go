@@ -49,20 +49,20 @@ func (e *Engine) Format() int { return e.quorum.Format() }
 // Ready returns that reason, and all requests end with ErrNoLeader.
 func (e *Engine) Failed() <-chan struct{} { return e.quorum.Failed() }
 
-// relabelling is a leadership in an older storage format.
-type relabelling struct {
+// formatUpgrade is a leadership in an older storage format.
+type formatUpgrade struct {
 	ctx               context.Context // ctx ends with the leadership.
 	outdatedFollowers chan struct{}   // outdatedFollowers signals that a follower cannot read the newest format.
 }
 
-// relabel ends a leadership in an older storage format. It upgrades the format, unless an outdated server
+// upgradeFormat ends a leadership in an older storage format. It upgrades the format, unless an outdated server
 // connects first.
-func (e *Engine) relabel(leadership *quorum.Leadership) {
+func (e *Engine) upgradeFormat(leadership *quorum.Leadership) {
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
-	r := &relabelling{ctx: ctx, outdatedFollowers: make(chan struct{}, 1)}
-	e.relabelling.Store(r)
-	defer e.relabelling.Store(nil)
+	r := &formatUpgrade{ctx: ctx, outdatedFollowers: make(chan struct{}, 1)}
+	e.formatUpgrade.Store(r)
+	defer e.formatUpgrade.Store(nil)
 	select {
 	case <-leadership.Done():
 	case <-r.outdatedFollowers:
@@ -77,7 +77,7 @@ func (e *Engine) relabel(leadership *quorum.Leadership) {
 
 // checkFollower signals outdatedFollowers if the first message of a follower shows that it is outdated. It drops the
 // follower's commands, and returns when the connection or the leadership ends.
-func (r *relabelling) checkFollower(conn Conn, follower *sender) error {
+func (r *formatUpgrade) checkFollower(conn Conn, follower *sender) error {
 	stopWatching := context.AfterFunc(r.ctx, func() { _ = conn.Close() }) // Closing conn ends Receive.
 	defer stopWatching()
 	for first := true; ; first = false {

@@ -102,7 +102,7 @@ func verify(state map[string]string, record Record, check func(key, value string
 func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
 	s := nc.s
 	s.mu.Lock()
-	record := Record{Cluster: nc.record.Cluster, Last: nc.last, Intact: nc.ballot.intact}
+	record := Record{Cluster: nc.record.Cluster, Last: nc.last, Intact: nc.voteState.intact}
 	s.mu.Unlock()
 	sum, err := verify(state, record, s.cfg.Check)
 	if err == nil {
@@ -113,7 +113,7 @@ func (nc *nodeConn) verifyChecksum(state map[string]string) (checksum, bool) {
 	defer s.mu.Unlock()
 	nc.integrity.damage = err
 	nc.integrity.damagedAt = nc.last
-	nc.ballot.intact = false
+	nc.voteState.intact = false
 	nc.record.Intact = false
 	nc.updateStatus()
 	signal(nc.wake)

@@ -61,8 +61,8 @@ func (nc *nodeConn) scrub(ctx context.Context, conn Conn) error {
 func (nc *nodeConn) canScrub() bool {
 	leadership := nc.s.leadership
 	takesWrites := func(o *nodeConn) bool {
-		inTerm := o.ballot.term == leadership.vote.Term && o.acknowledged >= leadership.termStartBatch
-		return inTerm && o.ballot.intact && !o.loading
+		inTerm := o.voteState.term == leadership.vote.Term && o.acknowledged >= leadership.termStartBatch
+		return inTerm && o.voteState.intact && !o.loading
 	}
 	redundant := leadership != nil && takesWrites(nc) && nc.s.countNodes(takesWrites) > nc.s.quorum
 	return redundant && len(nc.calls) == 0 && time.Since(leadership.progressAt) < scrubStallTimeout

@@ -31,7 +31,7 @@ const (
 func (nc *nodeConn) candidateHeartbeat(ctx context.Context, conn Conn) error {
 	nc.s.mu.Lock()
 	v := nc.s.busyVote
-	due := v.Term != 0 && nc.ballot.term == v.Term && time.Since(nc.putAt) >= heartbeatEvery
+	due := v.Term != 0 && nc.voteState.term == v.Term && time.Since(nc.putAt) >= heartbeatEvery
 	nc.s.mu.Unlock()
 	if due { // rule: a candidate that reads the state is not silent
 		return nc.putPart(ctx, conn, v, nil)

@@ -186,7 +186,7 @@ func TestACandidateSkipsFiveTermsIfAQuorumShowsARetry(t *testing.T) {
 
 			r.Elect(t.Context(), test.ownTerm+1)
 
-			if asked := r.nodeConns[2].ballot.requestedTerm; asked != test.wantTerm {
+			if asked := r.nodeConns[2].voteState.requestedTerm; asked != test.wantTerm {
 				t.Errorf("%s: it asks for the term %d, want %d", name, asked, test.wantTerm)
 			}
 		})
@@ -209,7 +209,7 @@ func TestASlowNodeIsAskedOnlyIfItIsNeededAndIsForgivenByACommit(t *testing.T) {
 			r.mu.Lock()
 			var voters []string
 			for _, nc := range r.nodeConns {
-				if nc.ballot.term != 0 {
+				if nc.voteState.term != 0 {
 					voters = append(voters, nc.status.Name)
 				}
 			}

@@ -58,7 +58,7 @@ func (s *Server) outbidRetries() {
 // hold Server.mu.
 func (nc *nodeConn) noteFailedRead(v Vote) {
 	// If the vote still holds, the connection is intact, so the read as a whole ran out of time.
-	timedOut := nc.ballot.term == v.Term || errors.Is(nc.err, context.DeadlineExceeded)
+	timedOut := nc.voteState.term == v.Term || errors.Is(nc.err, context.DeadlineExceeded)
 	if timedOut && nc.integrity.damage == nil && !nc.isSlow() {
 		nc.s.slowNodes = append(nc.s.slowNodes, nc.status.Name)
 	}

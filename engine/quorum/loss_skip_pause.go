@@ -180,7 +180,7 @@ func (s *Server) awaitKnownServers(ctx context.Context, v Vote, plan election.Pl
 	setBusy(v)
 	defer setBusy(Vote{})
 	s.waitUntil(ctx, election.ReconnectWait, func() bool {
-		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.ballot.term == v.Term }) == 0
+		lostVote := s.countNodes(func(nc *nodeConn) bool { return nc.voteState.term == v.Term }) == 0
 		return lostVote || !s.snapshotOfVoters(v, plan).AwaitsKnownServers()
 	})
 }

@@ -42,7 +42,7 @@ var skipConfirmation = mutation.Mutant{
 	Name: "all voters still hold their vote",
 	File: "election.go",
 	Old:  "nc.enqueue(nc.confirmVote(v, plan.Cold))",
-	New:  "if MUTANT { nc.ballot.confirmedTerm = v.Term } else { nc.enqueue(nc.confirmVote(v, plan.Cold)) }",
+	New:  "if MUTANT { nc.voteState.confirmedTerm = v.Term } else { nc.enqueue(nc.confirmVote(v, plan.Cold)) }",
 }
 
 // forgetLongestTTL removes a rule that is a plain statement, and so has no condition to switch off.

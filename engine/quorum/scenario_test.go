@@ -57,7 +57,7 @@ type scriptedServer struct {
 // startManualServer starts a server that campaigns only in elect, and writes no heartbeats. When no quorum of the
 // nodes is intact, this server does not wait the usual second for other servers.
 func (s *scenario) startManualServer(name string) *scriptedServer {
-	return s.openServer(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.Hasty = true })
+	return s.openServer(name, quorum.OpenByHand, func(cfg *quorum.Config) { cfg.SkipColdStartWait = true })
 }
 
 // startServer starts a server that holds elections by itself, and gives it the time to lead or to see the leader.

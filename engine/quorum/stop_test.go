@@ -215,7 +215,7 @@ func TestAStopThatIsNotRecordedKeepsNoBudget(t *testing.T) {
 
 				second.expectBudgetsKept(false)
 				if until := second.lastLeadership.LimitsPauseUntil(); until != 0 {
-					t.Errorf("limits are paused until %v, want no floor after a clean stop", until)
+					t.Errorf("limits are paused until %v, want no limits pause after a clean stop", until)
 				}
 			})
 		})
@@ -235,7 +235,7 @@ func TestTheFloorLastsThroughAFailoverUntilAnOperatorEndsIt(t *testing.T) {
 			leadership := p.lastLeadership
 			got := max(0, leadership.LimitsPauseUntil()-leadership.Clock()).Round(time.Second)
 			if until := leadership.RecoveryPauseUntil(); got != want || until != 0 {
-				t.Errorf("%s has a floor of %v and a pause until %v, want %v and no pause", p.name, got, until, want)
+				t.Errorf("%s has a limits pause of %v and a pause until %v, want %v and no pause", p.name, got, until, want)
 			}
 		}
 
@@ -345,7 +345,7 @@ func TestAFollowerThatSawTheClusterWorkNeedsNoFloor(t *testing.T) {
 		follower.elect()
 
 		if !follower.isLeading() || follower.lastLeadership.LimitsPauseUntil() != 0 {
-			t.Errorf("got a floor or no leader, want the follower to lead without a floor: %+v", follower.Nodes())
+			t.Errorf("got a limits pause or no leader, want the follower to lead without a limits pause: %+v", follower.Nodes())
 		}
 	})
 }

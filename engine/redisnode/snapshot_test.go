@@ -78,7 +78,7 @@ func TestWhichRedisKeepsTheBudgetsInACleanRebootAndIsMadeToSave(t *testing.T) {
 
 			expectBudgetsKept(t, leadership, c.wantKept)
 			if until := leadership.LimitsPauseUntil(); until != 0 {
-				t.Errorf("limits rest until %v, want no floor after a clean stop", until)
+				t.Errorf("limits rest until %v, want no limits pause after a clean stop", until)
 			}
 			awaitEndOfWait(t, leadership)
 			expectSaves(t, server, c.wantSaves)
@@ -120,7 +120,7 @@ func TestAPowerCutAfterACleanRebootEmptiesTheBudgetsAndPausesLimits(t *testing.T
 	leadership = startPermitd(t, server).awaitLeadership(t)
 	expectBudgetsKept(t, leadership, false)
 	if leadership.RecoveryPauseUntil() != 0 || leadership.LimitsPauseUntil() < 30*time.Second {
-		t.Errorf("got a pause until %v and a floor until %v, want only a floor of 30s",
+		t.Errorf("got a pause until %v and a limits pause until %v, want only a limits pause of 30s",
 			leadership.RecoveryPauseUntil(), leadership.LimitsPauseUntil())
 	}
 }

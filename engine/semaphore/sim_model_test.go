@@ -41,7 +41,7 @@ type model struct {
 	lostData         bool
 	sweepUntil       time.Duration // A sweep may last until then.
 	recoveryPauseEnd time.Duration // The pause after a loss of data lasts until then.
-	floorEnd         time.Duration // The pause of only the semaphores with a limit lasts until then.
+	limitsPauseEnd   time.Duration // The pause of only the semaphores with a limit lasts until then.
 	quotasHeld       bool          // Quotas wait for a save.
 	heldBackUntil    time.Duration // Until then, waiters may be held back for clients that are expected to return.
 	refillUntil      time.Duration // up to this instant the oldest waiter has waited for a refill or a backoff
@@ -260,8 +260,8 @@ func (m *model) pauseEndFor(r *modelRequest) time.Duration {
 	hasLimit := func(_ Want, b *book) bool {
 		return !b.ObserveOnly && (b.Limit < LimitMax || b.TenantMax > 0 || len(b.LimitsOrNone().TenantOverrides) > 0)
 	}
-	if m.now < m.floorEnd && m.anySemaphore(r, hasLimit) {
-		return max(m.recoveryPauseEnd, m.floorEnd)
+	if m.now < m.limitsPauseEnd && m.anySemaphore(r, hasLimit) {
+		return max(m.recoveryPauseEnd, m.limitsPauseEnd)
 	}
 	return m.recoveryPauseEnd
 }
@@ -433,7 +433,7 @@ func (m *model) oldest() *modelRequest {
 
 // queueDecides reports whether only the limits and the queue decide who is served now.
 func (m *model) queueDecides() bool {
-	if m.quotasHeld || m.now < max(m.recoveryPauseEnd, m.floorEnd, m.sweepUntil, m.heldBackUntil) {
+	if m.quotasHeld || m.now < max(m.recoveryPauseEnd, m.limitsPauseEnd, m.sweepUntil, m.heldBackUntil) {
 		return false
 	}
 	return !slices.ContainsFunc(m.waiting, func(r *modelRequest) bool { return r.SupersedeHolders })

@@ -572,8 +572,8 @@ func (g *generator) recoveryPause() {
 		g.holdQuotas()
 		return
 	case 1:
-		g.floorEnd = g.now + 3*time.Second
-		g.state.BeginLimitsPause(g.floorEnd)
+		g.limitsPauseEnd = g.now + 3*time.Second
+		g.state.BeginLimitsPause(g.limitsPauseEnd)
 	default:
 		g.recoveryPauseEnd = g.now + 3*time.Second
 		g.state.BeginRecoveryPause(g.recoveryPauseEnd)
@@ -581,7 +581,7 @@ func (g *generator) recoveryPause() {
 	g.wait()
 	if g.random.oneIn(2) {
 		g.recoveryPauseEnd = g.now
-		g.floorEnd = g.now
+		g.limitsPauseEnd = g.now
 		g.state.EndRecoveryPause(g.now)
 	}
 }
@@ -644,7 +644,7 @@ func (g *generator) failOver() {
 	returning := g.waiting
 	g.waiting = nil
 	g.recoveryPauseEnd = 0
-	g.floorEnd = 0
+	g.limitsPauseEnd = 0
 	g.heldBackUntil = max(g.heldBackUntil, g.now+ReturnMax)
 	g.state.Gather(true)
 	g.random.Shuffle(len(returning), func(i, j int) { returning[i], returning[j] = returning[j], returning[i] })

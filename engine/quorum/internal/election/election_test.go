@@ -66,9 +66,9 @@ func vary(nodes []Node, changes ...func(*Node)) []Node {
 
 // candidateSnapshots yields what a candidate may know when the votes have come in.
 func candidateSnapshots(yield func(Snapshot) bool) {
-	kinds := []Node{{Up: true, Ballot: Ballot{Term: term}}}
-	kinds = vary(kinds, func(n *Node) { n.Ballot.Last = older }, func(n *Node) { n.Ballot.Last = newer })
-	kinds = vary(kinds, func(n *Node) { n.Ballot.Intact = true })
+	kinds := []Node{{Up: true, VoteState: VoteState{Term: term}}}
+	kinds = vary(kinds, func(n *Node) { n.VoteState.Last = older }, func(n *Node) { n.VoteState.Last = newer })
+	kinds = vary(kinds, func(n *Node) { n.VoteState.Intact = true })
 	kinds = vary(kinds, func(n *Node) { n.Longest = 30 * time.Second }, func(n *Node) { n.Longest = time.Hour })
 	// To keep the number of clusters small, only two kinds also get a report, or a TTL that can only be damage.
 	lostData := kinds[:2]
@@ -79,7 +79,7 @@ func candidateSnapshots(yield func(Snapshot) bool) {
 	)
 	kinds = append(kinds, varied[len(lostData):]...)
 	down := Node{}
-	votedEarlier := Node{Up: true, Ballot: Ballot{Term: term - 1, Intact: true, Last: newer}}
+	votedEarlier := Node{Up: true, VoteState: VoteState{Term: term - 1, Intact: true, Last: newer}}
 	kinds = append(kinds, down, Node{GivenUp: true}, votedEarlier)
 	for nodes := range triples(kinds) {
 		// The candidate is new, a follower, the leader of either state, or a follower with a bound on the pause. All
@@ -94,7 +94,7 @@ func candidateSnapshots(yield func(Snapshot) bool) {
 			s.CampaignTerm = term
 			s.Nodes = slices.Clone(nodes)
 			for i, n := range s.Nodes {
-				s.Nodes[i].Ballot.InHistory = n.Ballot.Last != Batch{} && rank[n.Ballot.Last] <= rank[s.Own]
+				s.Nodes[i].VoteState.InHistory = n.VoteState.Last != Batch{} && rank[n.VoteState.Last] <= rank[s.Own]
 			}
 			if !yield(s) {
 				return
@@ -116,8 +116,8 @@ func TestNoPlanDependsOnTheOrderOfTheNodes(t *testing.T) {
 
 func TestAPlanNeedsAnIntactQuorumOrElseEveryNode(t *testing.T) {
 	for s := range candidateSnapshots {
-		voted := s.count(func(n Node) bool { return n.Ballot.Term == term })
-		intact := s.count(func(n Node) bool { return n.Ballot.Term == term && n.Ballot.Intact })
+		voted := s.count(func(n Node) bool { return n.VoteState.Term == term })
+		intact := s.count(func(n Node) bool { return n.VoteState.Term == term && n.VoteState.Intact })
 		givenUp := s.count(func(n Node) bool { return n.GivenUp })
 		warm := intact >= 2
 		cold := !warm && voted >= 2 && voted+givenUp == 3
@@ -140,13 +140,13 @@ func TestNoVoterHasABetterStateThanThePlan(t *testing.T) {
 		if !ok {
 			continue
 		}
-		source := Ballot{Last: s.Own, Intact: true}
+		source := VoteState{Last: s.Own, Intact: true}
 		if plan.Source != "" {
-			source = s.Nodes[plan.Source[0]-'a'].Ballot // The nodes are named a, b and c.
+			source = s.Nodes[plan.Source[0]-'a'].VoteState // The nodes are named a, b and c.
 		}
 		better := s.count(func(n Node) bool {
-			order := rank[n.Ballot.Last] - rank[plan.Base]
-			moreComplete := order == 0 && n.Ballot.Intact && !source.Intact
+			order := rank[n.VoteState.Last] - rank[plan.Base]
+			moreComplete := order == 0 && n.VoteState.Intact && !source.Intact
 			return slices.Contains(plan.Voters, n.Name) && (order > 0 || moreComplete)
 		})
 		ignoresOwnState := plan.Cold && rank[s.Own] > rank[plan.Base]
@@ -168,9 +168,9 @@ func TestThePauseIsTheLongestTTLThatMayBeForgotten(t *testing.T) {
 			if !slices.Contains(plan.Voters, n.Name) {
 				continue
 			}
-			hadData = hadData || n.Ballot.Last != Batch{} || n.Report.SawState
+			hadData = hadData || n.VoteState.Last != Batch{} || n.Report.SawState
 			ttls = append(ttls, n.Report.Longest)
-			if !n.Ballot.InHistory { // Otherwise the candidate knows what became of this node's leases.
+			if !n.VoteState.InHistory { // Otherwise the candidate knows what became of this node's leases.
 				ttls = append(ttls, n.Longest)
 			}
 		}
@@ -292,7 +292,7 @@ func TestEachReasonToCampaign(t *testing.T) {
 		},
 		"a leader with all nodes": {
 			self: func(s *Snapshot) { s.LeadershipTerm = term },
-			node: func(n *Node) { n.Ballot.Term = term },
+			node: func(n *Node) { n.VoteState.Term = term },
 		},
 		"a leader that lost them": {self: func(s *Snapshot) { s.LeadershipTerm = term }, want: NodeReturned},
 		"a locked file": {

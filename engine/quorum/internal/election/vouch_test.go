@@ -25,7 +25,7 @@ func vouchedFor() Snapshot {
 			SawState: true, OfferedTerm: newer.Term, NewestTerm: newer.Term,
 			WitnessTerm: term, Witnesses: witnesses, RivalTerm: older.Term - 1,
 		}
-		s.Nodes = append(s.Nodes, Node{Name: "abc"[i : i+1], Up: true, Report: report, Ballot: Ballot{Term: term}})
+		s.Nodes = append(s.Nodes, Node{Name: "abc"[i : i+1], Up: true, Report: report, VoteState: VoteState{Term: term}})
 	}
 	return s
 }
@@ -41,7 +41,7 @@ func TestEachConditionIsNeededToSkipThePause(t *testing.T) {
 		"a newer state is offered":        func(s *Snapshot) { s.Nodes[1].Report.OfferedTerm++ },
 		"a server saw a newer term":       func(s *Snapshot) { s.Nodes[1].Report.NewestTerm++ },
 		"a rival led in its terms":        func(s *Snapshot) { s.Nodes[1].Report.RivalTerm++ },
-		"a batch contradicts it":          func(s *Snapshot) { s.Nodes[1].Ballot.Contradicts = true },
+		"a batch contradicts it":          func(s *Snapshot) { s.Nodes[1].VoteState.Contradicts = true },
 		"a known server reached only one": func(s *Snapshot) { s.Nodes[1].Report.Witnesses = "pp" },
 		"a report is before the vote":     func(s *Snapshot) { s.Nodes[1].Report.WitnessTerm-- },
 		"a node is given up": func(s *Snapshot) {
