@@ -324,6 +324,8 @@ func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
 		"--quota": "b=1/day", "--share-budget": "*:a=1/1s", "--share-quota": "*:b=1/day",
 	}
 	program := released.Last.NeedProgram(t)
+	// The help shows a command that is now an alias under its main name.
+	mainNames := map[string]string{"permitd line": "permitd queue"}
 	commands := [][]string{nil}
 	for i := 0; i < len(commands); i++ {
 		path := strings.Join(append([]string{"permitd"}, commands[i]...), " ")
@@ -350,7 +352,7 @@ func TestEveryCommandAndFlagOfTheLastReleaseIsAccepted(t *testing.T) {
 		}
 		var out strings.Builder
 		code := command.Run(t.Context(), args, nil, &out, &out)
-		usage := "  " + path
+		usage := "  " + cmp.Or(mainNames[path], path)
 		if code != 0 || !strings.Contains(out.String(), usage) {
 			t.Errorf("%q: exit code %d, want 0 and%s in\n%s", args, code, usage, &out)
 		}
