@@ -19,7 +19,10 @@ func TestTheJavaScriptLimiterFitsNode(t *testing.T) {
 			server.Start(permitdProgram, "serve", "--data", ":memory:")
 			server.AwaitReady()
 
-			cmd := testenv.Command("node", "--expose-gc", "--test-reporter=spec", "testdata/"+file)
+			// Some tests count what a garbage collection leaves. While V8 optimizes a closure in the background, it keeps
+			// that closure's variables alive.
+			cmd := testenv.Command("node", "--expose-gc", "--no-concurrent-recompilation", "--test-reporter=spec",
+				"testdata/"+file)
 			cmd.Env = append(os.Environ(), "PERMITD_URL="+server.URL, "DEAD_URL=http://"+testenv.Address(t))
 			if output, err := cmd.CombinedOutput(); err != nil {
 				t.Errorf("%v: %v\n%s", cmd, err, output)
