@@ -52,9 +52,15 @@ func ReadBody(c echo.Context, maxBytes int64) ([]byte, error) {
 		return nil, api.BadRequest("Content-Encoding", "send the body uncompressed")
 	}
 	rc := http.NewResponseController(c.Response())
+	if 0 < r.ContentLength && r.ContentLength < admission.BufferUncounted { // Nearly all bodies are like this.
+		body := make([]byte, r.ContentLength)
+		if _, err := io.ReadFull(idleTimeoutReader{Reader: r.Body, w: c.Response()}, body); err != nil {
+			return nil, IncompleteBody()
+		}
+		_ = rc.SetReadDeadline(time.Time{}) // This clears the deadline that idleTimeoutReader has set.
+		return body, nil
+	}
 	var body bytes.Buffer
-	// Do not allocate all that is announced, since it may never come.
-	body.Grow(int(min(max(r.ContentLength, 0), 4<<10)) + bytes.MinRead)
 	rest := io.LimitReader(idleTimeoutReader{Reader: r.Body, w: c.Response()}, maxBytes+1)
 	n, err := body.ReadFrom(io.LimitReader(rest, admission.BufferUncounted))
 	if err == nil && n == admission.BufferUncounted {
@@ -77,7 +83,7 @@ func ReadBody(c echo.Context, maxBytes int64) ([]byte, error) {
 	case int64(body.Len()) > maxBytes:
 		return nil, errTooLarge(maxBytes)
 	}
-	_ = rc.SetReadDeadline(time.Time{}) // This clears the deadline that idleTimeoutReader has set.
+	_ = rc.SetReadDeadline(time.Time{})
 	if body.Len() > largeAnswerBytes {
 		_ = rc.SetWriteDeadline(time.Now().Add(WriteTimeout)) // A slow upload may have used up the time for the answer.
 	}
