@@ -79,7 +79,7 @@ var operatorOverlapBugs = []overlapBug{
 	},
 	{
 		"a policy's revision is checked only once", "policies.go", twin + "^an_unused_policy$",
-		edit{"return policies.Change{By:", "if MUTANT { c.IfRev = 0 }; return policies.Change{By:"},
+		edit{"return policies.Change{By:", "if MUTANT { condition.IfRev = 0 }; return policies.Change{By:"},
 	},
 	{
 		"a freeze replaces an inner template's reason", "freeze.go", twin + "^a_freeze$",
