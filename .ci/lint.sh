@@ -10,8 +10,7 @@ moves='s#^deploy/(chaos|check)/#deploy/tests/\1/#; s#^deploy/clients/([^/]+)$#de
 moves+='; /README|permitd/!s#^web/static/#web/console/#'
 go=${GO:-go}
 tags=modelcheck,mutate # No other step of .ci/run compiles these tests.
-golangci_lint=("$go" run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0)
-actionlint=("$go" run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
+go_tool=("$go" tool -modfile="$PWD/.ci/linters/go.mod")
 venv=$PWD/deploy/clients/.venv
 PATH=$venv/bin:$venv/node_modules/.bin:$PATH
 no_tests=(':!*/testdata/*' ':!*_test.*' ':!*.test.*' ':!*/test_*' ':!*/conftest.py' ':!deploy/tests/conformance/*')
@@ -38,12 +37,12 @@ select_new() {
 
 lint_go() {
 	check "$go" fix -tags "$tags" -stringsbuilder=false -diff ./...
-	check "${golangci_lint[@]}" run --build-tags "$tags" ./...
+	check "${go_tool[@]}" golangci-lint run --build-tags "$tags" ./...
 }
 
 lint_modules() {
 	local module new
-	for module in $(git ls-files '*/go.mod' ':!*/testdata/*'); do
+	for module in $(git ls-files '*/go.mod' ':!*/testdata/*' ':!.ci/*'); do
 		select_new "${module%go.mod}*.go" && new=true || new=false
 		echo "in ${module%go.mod}"
 		pushd "${module%go.mod}" >/dev/null || exit
@@ -79,7 +78,7 @@ lint_java() {
 lint_scripts() {
 	select_new '*.sh' && check shellcheck --external-sources "${files[@]}"
 	select_new '*.lua' && check luacheck "${files[@]}" --quiet --no-color --std lua51 --no-max-line-length --read-globals redis KEYS ARGV
-	check "${actionlint[@]}"
+	check "${go_tool[@]}" actionlint
 }
 
 lint_guests() {
