@@ -107,7 +107,7 @@ type link struct {
 	dropRequests, dropAnswers atomic.Bool
 	// stalls keeps what a client sends after the welcome until deliver is called. The server never sees it hang up.
 	stalls atomic.Bool
-	// hangUp ends a connection right after the next thing that the server says.
+	// hangUp ends one connection right after the next thing that the server says.
 	hangUp atomic.Bool
 
 	mu      sync.Mutex
@@ -185,7 +185,7 @@ func (l *link) copyAnswers(client, server net.Conn, welcomed *atomic.Bool) {
 		l.mu.Lock()
 		l.answers = append(l.answers, buffer[:n]...)
 		l.mu.Unlock()
-		isLast := l.hangUp.Load() // Once the client has this answer, the test may change hangUp for the next one.
+		isLast := l.hangUp.Swap(false) // Once the client has this answer, the test may set hangUp for the next one.
 		if !l.dropAnswers.Load() {
 			_, _ = client.Write(buffer[:n]) // its reader notices
 		}
