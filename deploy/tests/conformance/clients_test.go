@@ -89,6 +89,7 @@ var commonScenarios = []scenario{
 	{"release on disconnect, but not when they move or the server restarts", timed, releaseOnDisconnect},
 	{"notice a disconnect that directly follows a message", library, hangUpAfterAMessage},
 	{"keep a short lease after such a disconnect", library | timed, keepShortLeaseAfterHangUp},
+	{"do not probe for such a disconnect while all is well", library | timed, sendNoPingFramesWhileHealthy},
 	{"release at a close that follows a disconnect", library, closeAfterHangUp},
 	{"try again over a new connection when the old one was dead", library, tryAfterDeadConnection},
 	{"finish nested acquires of many tasks", library | cancels, nest},
